@@ -47,6 +47,7 @@ pub mod __private {
     pub use crate::health::claims::{DeletedClaim, TakenVolume};
     pub use crate::health::nodes::lacks_kubelet;
     pub use crate::health::rollouts::{Applications, Rollout, RolloutState, StalePod};
+    pub use crate::health::shares::RefusedShare;
     pub use crate::k3s::causes::{LogCause, classify};
     pub use crate::k3s::components::ComponentSettings;
     pub use crate::k3s::exclusive_flags::K3S_ONLY;

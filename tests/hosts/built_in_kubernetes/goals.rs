@@ -376,12 +376,12 @@ fn a_worker_that_shares_a_service_fails_until_the_selector_is_narrowed(cluster: 
     ];
     up(cluster, &objects[..2], &[], 0);
     let output = up(cluster, &objects, &IMPATIENT, 2);
-    assert_has(
-        &output,
-        "Deployment default/worker refuses its share of the connections to port 80",
-    );
+    let finding = "Deployment default/worker refuses its share of the connections to port 80";
+    assert_has(&output, finding);
+    assert_has(&cluster.run("doctor", &["--output", "json"]).1, finding);
     objects[0]["spec"]["selector"]["role"] = json!("http");
     up(cluster, &objects, &[], 0);
+    assert!(!cluster.run("doctor", &["--output", "json"]).1.contains(finding));
 }
 
 /// This is no scenario for K3s, because the test hosts lack the image with which K3s installs charts.

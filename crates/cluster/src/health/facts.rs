@@ -303,6 +303,9 @@ pub enum ObjectFault {
     /// A claim names a volume that is bound to another.
     #[doc(hidden)]
     TakenVolume(super::claims::TakenVolume),
+    /// A Service also selects the pods of a workload that does not serve it.
+    #[doc(hidden)]
+    RefusedShare(super::shares::RefusedShare),
 }
 
 /// The part of a node that keeps a pod from starting.

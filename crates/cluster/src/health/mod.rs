@@ -13,6 +13,7 @@ pub(crate) mod nodes;
 mod objects;
 mod probes;
 pub(crate) mod rollouts;
+pub(crate) mod shares;
 #[cfg(test)]
 mod tests;
 mod workloads;

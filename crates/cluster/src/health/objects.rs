@@ -44,6 +44,11 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
                     Assessment::warning(Aspect::Claims, taken.to_string()).then(taken.remedy()),
                 );
             }
+            ObjectFault::RefusedShare(share) => {
+                all.push(
+                    Assessment::warning(Aspect::Workloads, share.to_string()).then(share.remedy()),
+                );
+            }
             ObjectFault::LoadBalancer(name) => balancers.push(name.clone()),
             ObjectFault::Endpoints(name) => outdated.push(name.clone()),
             ObjectFault::PodStart { .. } => {}

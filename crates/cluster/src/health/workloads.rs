@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Aspect, Assessment, ClusterObjects, HealthFacts, HealthProbe, NodeState};
+use super::{Aspect, Assessment, ClusterObjects, HealthFacts, HealthProbe, NodeState, ObjectFault};
 
 const NO_READY_POD: &str = "no ready pod";
 const NO_CONNECTION: &str = "no connection";
@@ -119,7 +119,14 @@ pub(super) fn closed_services(facts: &HealthFacts) -> Vec<Assessment> {
         let step = "make its `targetPort` the port on which its pods listen, and let them listen on all addresses, not only on localhost";
         Some(Assessment::warning(Aspect::Workloads, message).advise(step).with_value(NO_CONNECTION))
     };
-    facts.open_services().filter_map(assess).collect()
+    // The probe of such a Service fails whenever it reaches the wrong workload.
+    let is_shared = |service: &WorkloadState| {
+        let mut faults = facts.objects.iter().flat_map(|it| &it.faults);
+        faults.any(
+            |it| matches!(it, ObjectFault::RefusedShare(share) if share.service == service.name),
+        )
+    };
+    facts.open_services().filter(|(service, _)| !is_shared(service)).filter_map(assess).collect()
 }
 
 /// Returns whether `service` has an address but no pods, and no workload beside it may be the reason.

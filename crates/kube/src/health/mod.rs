@@ -12,13 +12,14 @@ mod pods;
 mod probes;
 mod unimplemented;
 
-use k3sup_rs_cluster::health::{Aspect, ClusterObjects};
+use k3sup_rs_cluster::health::{Aspect, ClusterObjects, ObjectFault};
 use k3sup_rs_cluster::protocol::ApiError;
 pub(crate) use probes::run_probes;
 use serde::de::DeserializeOwned;
 
 use crate::Client;
 use crate::objects::{Endpoints, NetworkPolicy, Node, Pod, Service};
+use crate::rollouts::backends::refused_shares;
 use crate::workloads::stale_addresses::{self, has_stale_address};
 
 /// Reads the Nodes, and whether the controllers are active.
@@ -76,14 +77,16 @@ pub(crate) async fn read_all(client: &Client) -> Result<ClusterObjects, ApiError
     objects.network_policies = policies.iter().map(|it| it.metadata.qualified_name()).collect();
     objects.has_policy_controller = pods.iter().any(unimplemented::is_policy_controller);
     objects.faults = unimplemented::load_balancers(&services);
-    let (dns, starts, webhooks, apis, claims, outdated) = futures::join!(
+    let (dns, starts, webhooks, apis, claims, outdated, shares) = futures::join!(
         dns::read(client, &services, &pods),
         pods::start_failures(client, &pods),
         extensions::dead_webhooks(client, &services, &pods),
         extensions::unavailable_apis(client, &services, &pods),
         unimplemented::claims(client, &pods),
         endpoints::outdated(client, &services, &pods),
+        refused_shares(&services, &pods, &policies, None),
     );
+    objects.faults.extend(shares.into_iter().map(ObjectFault::RefusedShare));
     objects.dns = record(&mut objects, Aspect::Dns, dns);
     for (aspect, faults) in [
         (Aspect::Pods, starts),

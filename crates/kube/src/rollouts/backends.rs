@@ -1,13 +1,14 @@
 //! Tests the workloads behind a Service one by one. A connection to its address reaches only one of them.
 
+use std::collections::BTreeSet;
 use std::io::{Error, ErrorKind};
 use std::time::Duration;
 
 use futures::future::join_all;
+use k3sup_rs_cluster::__private::RefusedShare;
 use tokio::net::TcpStream;
 
-use super::assessment::Situation;
-use crate::objects::{Pod, Service, ServicePort};
+use crate::objects::{NetworkPolicy, Pod, Service, ServicePort};
 use crate::workloads::name_of;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,28 +23,43 @@ pub(crate) async fn closed_port(service: &Service, old: &[&Pod], new: &[&Pod]) -
     None
 }
 
-/// Describes how `workload` fails the requests of a Service that it shares with others.
-pub(super) async fn failed_share(situation: &Situation<'_>, workload: &str) -> Option<String> {
-    for service in situation.services {
+/// Finds the workloads that fail the requests of a Service that they share with others. With `only`, no other
+/// workload is tested.
+pub(crate) async fn refused_shares(
+    services: &[Service],
+    pods: &[Pod],
+    policies: &[NetworkPolicy],
+    only: Option<&str>,
+) -> Vec<RefusedShare> {
+    let mut tests = Vec::new();
+    for service in services.iter().filter(|it| it.address(0).is_some()) {
         // A network policy may turn this server away from some of the pods.
-        let has_policy =
-            situation.policies.iter().any(|it| it.metadata.namespace == service.metadata.namespace);
-        let mut pods = service.pods(situation.pods).unwrap_or_default();
-        pods.retain(|pod| pod.is_ready() && pod.is_live());
-        let (own, others): (Vec<_>, Vec<_>) =
-            pods.into_iter().partition(|pod| name_of(pod).is_some_and(|it| it == workload));
-        if has_policy || others.is_empty() || service.address(0).is_none() {
+        if policies.iter().any(|it| it.metadata.namespace == service.metadata.namespace) {
             continue;
         }
-        for port in service.spec.ports.iter().filter(|port| port.protocol == "TCP") {
-            if refuses(&own, port).await && accepts(&others, port).await {
-                return Some(format!(
-                    "{workload} refuses its share of the connections to port {} of Service {}; give its pods labels \
-                     that the Service does not select, or narrow the Service's `selector`",
-                    port.port,
-                    service.metadata.qualified_name()
-                ));
-            }
+        let mut pods = service.pods(pods).unwrap_or_default();
+        pods.retain(|pod| pod.is_ready() && pod.is_live());
+        let workloads: BTreeSet<String> = pods.iter().filter_map(|pod| name_of(pod)).collect();
+        let tested = workloads.into_iter().filter(|it| only.is_none_or(|only| only == it));
+        tests.extend(tested.map(|workload| refused_share(service, pods.clone(), workload)));
+    }
+    join_all(tests).await.into_iter().flatten().collect()
+}
+
+async fn refused_share(
+    service: &Service,
+    pods: Vec<&Pod>,
+    workload: String,
+) -> Option<RefusedShare> {
+    let (own, others): (Vec<_>, Vec<_>) =
+        pods.into_iter().partition(|pod| name_of(pod).is_some_and(|it| it == workload));
+    if others.is_empty() {
+        return None;
+    }
+    for port in service.spec.ports.iter().filter(|port| port.protocol == "TCP") {
+        if refuses(&own, port).await && accepts(&others, port).await {
+            let service = format!("Service {}", service.metadata.qualified_name());
+            return Some(RefusedShare::new(workload, service, port.port));
         }
     }
     None

@@ -126,8 +126,16 @@ pub(crate) async fn read(client: &Client) -> Result<Applications, ApiError> {
             for mut rollout in rollouts {
                 rollout.entry.clone_from(&entry);
                 if rollout.state == RolloutState::Complete
-                    && let Some(problem) = backends::failed_share(&situation, &rollout.object).await
+                    && let Some(share) = backends::refused_shares(
+                        situation.services,
+                        situation.pods,
+                        situation.policies,
+                        Some(&rollout.object),
+                    )
+                    .await
+                    .first()
                 {
+                    let problem = format!("{share}; {}", share.remedy());
                     // A chart may select pods that it does not mean to reach, which its user cannot correct.
                     let is_own = rollout.object == entry;
                     rollout.state = if is_own {
