@@ -39,8 +39,12 @@ pub(super) fn plan_restarts(
     envelope: &Envelope,
     plan: &mut ChangePlan,
 ) -> Result<(), Failure> {
-    let settings = plan.settings.iter().filter_map(|it| for_agents(it, run.fleet.distribution));
-    let settings: Vec<_> = settings.collect();
+    let servers = || run.fleet.hosts.iter().filter(|host| host.role == Some(Role::Server));
+    let changes = plan.settings.iter().filter(|change| {
+        change.hosts.is_empty() || servers().any(|server| change.hosts.contains(&server.name))
+    });
+    let settings: Vec<_> =
+        changes.filter_map(|it| for_agents(it, run.fleet.distribution)).collect();
     let (Some((first, _)), true) = (settings.first(), run.context.options.tags.is_empty()) else {
         return Ok(());
     };

@@ -567,6 +567,15 @@ fn a_mode_of_kube_proxy_needs_its_program() {
 }
 
 #[test]
+fn a_servers_setting_on_an_agent_restarts_no_node() {
+    let mut project = serving(Distribution::K3s, &["s1", "s2", "a1", "a2"]);
+    project.write("host_vars/a2.yaml", "config: {embedded-registry: true}");
+    project.take_started();
+    project.up().unwrap();
+    assert!(project.take_started().is_empty());
+}
+
+#[test]
 fn agents_restart_after_the_servers_for_a_setting_that_they_fetch() {
     let cluster = serving(Distribution::K3s, &["s1", "s2", "a1"]);
     for (edit, needs_consent, restarts_agent) in [
