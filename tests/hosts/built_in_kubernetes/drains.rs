@@ -106,6 +106,9 @@ pub fn a_pod_stays_with_the_files_of_its_host_path(cluster: &mut Cluster) {
     cluster.kubectl(&format!("patch deployment notes -p '{pinned}'"));
     cluster.kubectl("rollout status deployment/notes --timeout=300s");
     expect(cluster, &format!("{REBOOT} --check"), 7, "which fits on no other node");
+    expect(cluster, "remove agent1 --yes", 2, "Deployment default/notes would stay down");
+    assert_eq!(cluster.kubectl(&ready_pods("notes")), "1");
+    expect(cluster, "remove agent1 --check --drain-force", 7, "which fits on no other node");
     cluster.kubectl("delete deployment notes --cascade=foreground");
 }
 

@@ -165,6 +165,7 @@ pub(crate) async fn obstacles(
         obstacles.needed_labels = surroundings.needed_labels(node);
         if !drain.force {
             obstacles.host_paths = surroundings.moving_host_paths(node);
+            obstacles.pinned = surroundings.pinned_by_selectors(node);
         }
     }
     Ok(obstacles)

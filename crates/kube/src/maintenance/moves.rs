@@ -9,7 +9,7 @@ use super::recovery::Workload;
 use crate::json::items;
 use crate::objects::{Node, Pod, Selector};
 use crate::workloads::name_of;
-use crate::workloads::placement::host_paths;
+use crate::workloads::placement::{host_paths, volumes_of};
 
 const ANTI_AFFINITY: &str =
     "/spec/template/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution";
@@ -46,6 +46,19 @@ impl Surroundings {
     pub(super) fn interruptions(&self, node: &str) -> Vec<Move<'_>> {
         let moves = self.moves(node, self.confined());
         moves.filter(|it| it.workload.ready == 1 || it.places.is_empty()).collect()
+    }
+
+    /// Returns the workloads that stay down without `node`, unless their owner lets them run elsewhere. No edit
+    /// moves a workload whose volume is tied to the node, and `remove` lists such volumes before it asks.
+    pub(super) fn pinned_by_selectors(&self, node: &str) -> Vec<String> {
+        let has_local_volume = |pod| {
+            volumes_of(pod, &self.volumes).any(|volume| {
+                !self.nodes.iter().all(|it| volume.spec.node_affinity.required.admits(it))
+            })
+        };
+        let mut moves = self.interruptions(node);
+        moves.retain(|it| it.places.is_empty() && !has_local_volume(it.pod));
+        moves.iter().filter_map(|it| name_of(it.pod)).collect()
     }
 
     /// Returns whether `place` has a ready replica of `workload` beside which its next pod must not run.
@@ -115,6 +128,42 @@ mod tests {
                 ..Surroundings::default()
             };
             assert_eq!(all.moving_host_paths("a").len(), expected, "{path} {template:?}");
+        }
+    }
+
+    #[test]
+    fn a_workload_is_pinned_by_its_selector_only_without_another_pod_and_a_local_volume() {
+        let term = json!({ "key": "metadata.name", "operator": "In", "values": ["a"] });
+        let local = json!({ "required": { "nodeSelectorTerms": [{ "matchFields": [term] }] } });
+        let on_a = json!({ "kubernetes.io/hostname": "a" });
+        for (selector, affinity, places, expected) in [
+            (&on_a, &json!({}), &["a"][..], 1),
+            (&on_a, &json!({}), &["a", "a"], 1),
+            (&on_a, &json!({}), &["a", "b"], 0),
+            (&on_a, &local, &["a"], 0),
+            (&json!({}), &json!({}), &["a"], 0),
+        ] {
+            let mut pods: Vec<_> =
+                places.iter().map(|it| pod("db-0", it, Some("StatefulSet"))).collect();
+            pods[0].spec.node_selector = parse(selector.clone());
+            pods[0].spec.volumes =
+                parse(json!([{ "persistentVolumeClaim": { "claimName": "db" } }]));
+            let claim = json!({ "namespace": "shop", "name": "db" });
+            let all = Surroundings {
+                nodes: ["a", "b"].map(node).into(),
+                pods: pods.iter().filter(|it| it.spec.node_name == "a").cloned().collect(),
+                neighbours: pods,
+                volumes: parse(
+                    json!([{ "spec": { "claimRef": claim, "nodeAffinity": affinity } }]),
+                ),
+                controllers: [("db".to_owned(), json!({}))].into(),
+                ..Surroundings::default()
+            };
+            assert_eq!(
+                all.pinned_by_selectors("a").len(),
+                expected,
+                "{selector} {affinity} {places:?}"
+            );
         }
     }
 

@@ -100,7 +100,7 @@ impl Run<'_> {
         if is_judged {
             transaction::before_task(self, step, &mut jobs).await?;
         } else if transaction::drains::resets_some_nodes(self) {
-            Box::pin(transaction::drains::check_host_paths(self, &mut jobs)).await;
+            Box::pin(transaction::drains::check_before_start(self, &mut jobs)).await;
         }
         let mut findings = check_safety(self, &jobs).await?;
         if findings.is_some() && bootstrap_plan_changed(self, step, vars, host_indices) {

@@ -97,8 +97,8 @@ pub(crate) async fn find_obstacles(run: &mut Run<'_>, indices: &[usize]) {
 
 /// Fails those of `jobs` that would leave files behind, and for which [`find_obstacles`] could not decide:
 /// the drains that follow a hook, and those of nodes that leave the cluster. Also names the labels that
-/// leave with such a node.
-pub(crate) async fn check_host_paths(run: &mut Run<'_>, jobs: &mut [Job]) {
+/// leave with such a node, and fails a removal that would leave a workload without a node.
+pub(crate) async fn check_before_start(run: &mut Run<'_>, jobs: &mut [Job]) {
     for item in jobs.iter_mut().filter_map(|job| job.items.first_mut()) {
         let ItemStage::Planned(_, planned) = &item.stage else { continue };
         let Some(Change::Kubernetes {
@@ -115,11 +115,25 @@ pub(crate) async fn check_host_paths(run: &mut Run<'_>, jobs: &mut [Job]) {
         if drain.is_final && !is_part_of(run, OperationSpec::REPLACE) {
             warn_of_lost_labels(run, index, obstacles.needed_labels);
         }
-        if let Some(obstacle) = files_left_behind(run, &node, &obstacles.host_paths).await.first() {
+        let mut problems = files_left_behind(run, &node, &obstacles.host_paths).await;
+        // After `replace` or `reset`, the node or its successor may take the workloads again.
+        if is_part_of(run, OperationSpec::REMOVE) {
+            problems.extend(left_without_a_node(&obstacles.pinned));
+        }
+        if let Some(obstacle) = problems.first() {
             let message = format!("cannot drain {node}: {obstacle}. No pod was evicted");
             item.stage = ItemStage::Ended(Box::new(ItemOutcome::failed(message)));
         }
     }
+}
+
+fn left_without_a_node(workloads: &[String]) -> Option<DrainObstacle> {
+    let names = Some(workloads.join(", ")).filter(|it| !it.is_empty())?;
+    let obstacle = DrainObstacle::new(
+        format!("{names} would stay down, because selectors or taints allow no other node"),
+        "change the `nodeSelector`, affinity or tolerations, or give another node the labels that they select",
+    );
+    Some(obstacle.or_force("accept the outage"))
 }
 
 /// Names the `needed` labels of each workload that the inventory gives to no node.

@@ -208,7 +208,7 @@ pub(crate) fn before_task<'a>(
 ) -> LocalBoxFuture<'a, Result<(), Failure>> {
     Box::pin(async move {
         if applies(run) {
-            drains::check_host_paths(run, jobs).await;
+            drains::check_before_start(run, jobs).await;
         }
         let metadata =
             jobs.first().and_then(planned_metadata).filter(|_| run.cluster.has_working_api());
