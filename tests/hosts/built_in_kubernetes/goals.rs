@@ -61,6 +61,7 @@ pub fn run_deployment_scenarios(cluster: &mut Cluster) {
         a_failure_ends_with_its_exemption_or_its_manifest(cluster),
         a_removed_field_that_no_dry_run_shows_starts_a_rollout(cluster),
         a_port_that_no_longer_matches_its_service_fails(cluster),
+        a_port_that_closes_beside_an_open_one_fails_every_run(cluster),
         a_workload_keeps_its_namespace_until_it_serves_in_the_next(cluster),
         a_worker_that_shares_a_service_fails_until_the_selector_is_narrowed(cluster),
         a_daemon_set_that_has_lost_its_nodes_fails_every_run(cluster),
@@ -335,6 +336,29 @@ fn a_port_that_no_longer_matches_its_service_fails(cluster: &mut Cluster) {
     for _ in 0..2 {
         let output = up(cluster, &objects("new", 9090), &IMPATIENT, 2);
         assert_has(&output, "Service default/blog accepts no connection");
+    }
+}
+
+fn a_port_that_closes_beside_an_open_one_fails_every_run(cluster: &mut Cluster) {
+    // Nothing has ever listened behind port 82.
+    let objects = |target: Option<u16>| {
+        let mut service = service("wiki", 8080);
+        let ports = [(80, target), (81, Some(8080)), (82, Some(9000))].into_iter();
+        service["spec"]["ports"] = ports
+            .filter_map(|(port, target)| {
+                Some(json!({ "name": format!("p{port}"), "port": port, "targetPort": target? }))
+            })
+            .collect();
+        [workload("Deployment", "wiki", |_| {}), service]
+    };
+    up(cluster, &objects(Some(8080)), &[], 0);
+    // The port is corrected, or given up.
+    for correction in [Some(8080), None] {
+        for _ in 0..2 {
+            let output = up(cluster, &objects(Some(8000)), &IMPATIENT, 2);
+            assert_has(&output, ":80 (connection refused); check its `targetPort`");
+        }
+        up(cluster, &objects(correction), &[], 0);
     }
 }
 

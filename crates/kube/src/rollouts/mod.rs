@@ -51,8 +51,21 @@ pub fn stranded_entry(entry: &str) -> Option<String> {
     (split(entry).0 == "DaemonSet").then(|| format!("Stranded {entry}"))
 }
 
-/// Returns the objects whose edits `entry` follows: itself, or a Service and its workload.
+/// Returns the entry by which later runs remember that `port` of `service` has closed. The entry of the Service
+/// itself would pass as long as another port is open.
+pub fn port_entry(service: &str, port: u16) -> String {
+    format!("Port {port} of {service}")
+}
+
+/// Returns the Service and the port of a [`port_entry`].
+fn parse_port_entry(entry: &str) -> Option<(&str, u16)> {
+    let (port, service) = entry.strip_prefix("Port ")?.split_once(" of ")?;
+    Some((service, port.parse().ok()?))
+}
+
+/// Returns the objects whose edits `entry` follows: itself, the Service of a port, or a Service and its workload.
 pub fn subjects(entry: &str) -> impl Iterator<Item = &str> {
+    let entry = parse_port_entry(entry).map_or(entry, |(service, _)| service);
     let (object, workload) = selections::parse(entry).unwrap_or((entry, None));
     [object].into_iter().chain(workload)
 }
@@ -172,6 +185,13 @@ async fn assess(
         return Ok(selections::failure(situation, service, workload).into_iter().collect());
     }
     let (kind, namespace, name) = split(entry);
+    if let Some((_, port)) = parse_port_entry(entry) {
+        let mut rollout = situation.object("Service", namespace, name);
+        if let Some(rollout) = &mut rollout {
+            rollout.ports.retain(|address, _| address.port() == port);
+        }
+        return Ok(rollout.into_iter().collect());
+    }
     Ok(match kind {
         _ if entry == PACKAGED_DNS => vec![situation.packaged(namespace, name)],
         RELEASE => situation.release(namespace, name),

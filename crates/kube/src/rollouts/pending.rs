@@ -115,6 +115,15 @@ mod tests {
     }
 
     #[test]
+    fn the_entry_of_a_closed_port_is_read_and_written() {
+        let stored = include_str!("fixtures/k3sup-rs-rollouts-port.json");
+        let pending = decode(&serde_json::from_str(stored).unwrap()).pending;
+        let entry = pending.first().unwrap();
+        assert_eq!(crate::rollouts::parse_port_entry(entry), Some(("Service shop/web", 80)));
+        assert_eq!(*entry, crate::rollouts::port_entry("Service shop/web", 80));
+    }
+
+    #[test]
     fn outdated_containers_are_read_and_written() {
         let stored: Json =
             serde_json::from_str(include_str!("fixtures/k3sup-rs-rollouts-outdated.json")).unwrap();

@@ -219,8 +219,8 @@ pub(crate) struct Comparison {
     pub(crate) pruned: Vec<String>,
     /// The workloads because of which it has failed.
     pub(crate) lost: BTreeSet<String>,
-    /// The Services that have lost a port, although a pod is ready.
-    pub(crate) closed: BTreeSet<String>,
+    /// The Services that have lost a port although a pod is ready, each with that port.
+    pub(crate) closed: BTreeSet<(String, u16)>,
 }
 
 /// Names what served `before` and does not serve now.
@@ -243,7 +243,8 @@ pub(crate) async fn compare(
     if let Some(index) = client(run) {
         let open = ports::of(before, None);
         let closed = ports::closed(run, index, &open, ports::of(&after, None)).await;
-        comparison.closed = closed.keys().filter_map(|port| open.get(port)).cloned().collect();
+        comparison.closed =
+            closed.keys().filter_map(|it| Some((open.get(it)?.clone(), it.port()))).collect();
         others.extend(closed.into_values());
     }
     let fatal = if is_strict { std::mem::take(&mut failed) } else { Vec::new() };

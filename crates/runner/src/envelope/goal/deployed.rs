@@ -12,8 +12,8 @@ use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiError};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_kube::__private::{
-    PACKAGED_DNS, failure_entry, qualify, replacement_note, rollout_entries, stranded_entry,
-    subjects,
+    PACKAGED_DNS, failure_entry, port_entry, qualify, replacement_note, rollout_entries,
+    stranded_entry, subjects,
 };
 
 use super::course::{Course, problem};
@@ -156,8 +156,9 @@ pub(in crate::envelope) async fn observe(
         result?;
         // An edited workload may no longer listen where its Service expects, or may still be starting.
         if scope.is_binding && !comparison.closed.is_empty() {
-            scope.entries.extend(comparison.closed.iter().cloned());
-            record(run, comparison.closed, BTreeSet::new()).await?;
+            let ports = comparison.closed.iter().map(|(service, port)| port_entry(service, *port));
+            record(run, ports.collect(), BTreeSet::new()).await?;
+            scope.entries.extend(comparison.closed.into_iter().map(|(service, _)| service));
             finish_rollouts(run, envelope, &scope, &[]).await?;
         }
         applications = api::applications(run).await.ok();
@@ -342,7 +343,10 @@ fn without_symptoms(rollouts: &[Rollout]) -> Vec<&Rollout> {
 }
 
 fn failure(run: &Run<'_>, failed: &[&Rollout]) -> Failure {
-    let lines: Vec<&str> = failed.iter().filter_map(|it| problem(it)).collect();
+    // A Service has an entry for each closed port, besides its own.
+    let mut seen = BTreeSet::new();
+    let lines: Vec<&str> =
+        failed.iter().filter_map(|it| problem(it)).filter(|it| seen.insert(*it)).collect();
     let message =
         format!("everything was applied, but not everything serves\n{}", lines.join("\n"));
     let mask = |text: &str| run.context.masker.mask(text);
