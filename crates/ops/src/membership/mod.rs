@@ -114,8 +114,18 @@ async fn assess_all(
         nodes.iter().filter(|it| it.reachable).map(|it| it.name.as_str()).collect();
     check_api_remains(inventory, &connector, &view, &reachable).await?;
     for LeavingNode { name, .. } in nodes.iter().filter(|it| !it.reachable) {
+        let reason = if inventory.host(name).is_some() {
+            "cannot be reached"
+        } else {
+            "is not in the inventory"
+        };
+        let consequence = if distribution::select(inventory.distribution).removed_servers_rejoin() {
+            "; uninstall K3s there, or the node may rejoin"
+        } else {
+            ""
+        };
         context.warning(&format!(
-            "warning: {name} cannot be reached, so its service and data stay on that host"
+            "warning: {name} {reason}, so its service and data stay on that host{consequence}"
         ));
     }
     Ok(nodes)

@@ -157,7 +157,7 @@ impl Discrepancy {
         } else {
             (Remedy::run(&format!("remove {node}")), Remedy::up())
         };
-        let rename = Remedy::manual("do that first")
+        let rename = Remedy::manual("go back to the old name first")
             .then(before)
             .then(Remedy::manual("change the name"))
             .then(after.which("makes a new node, without the local volumes of the old one"));
@@ -172,7 +172,7 @@ impl Discrepancy {
 
     pub(super) fn changed_role(host: &str, installed: Role, wanted: Role) -> Self {
         let ((is, old_group), (would_be, new_group)) = (role_names(installed), role_names(wanted));
-        let change = Remedy::manual("do that first")
+        let change = Remedy::manual(format!("put it back into `{old_group}` first"))
             .then(Remedy::run(&format!("remove {host}")).which("deletes its data"))
             .then(Remedy::manual(format!("move it to `{new_group}`")))
             .then(Remedy::up());
@@ -196,7 +196,8 @@ impl Discrepancy {
 
     /// `subject` is the node or its member.
     pub(super) fn missing(kind: DiscrepancyKind, subject: &str, node: &str) -> Self {
-        let remove = Remedy::manual("do that first").then(Remedy::run(&format!("remove {node}")));
+        let remove = Remedy::manual("add the host first, unless it no longer exists")
+            .then(Remedy::run(&format!("remove {node}")));
         Self {
             kind,
             host: None,
