@@ -50,8 +50,8 @@ pub mod __private {
     pub use crate::node_metadata::successors::{Successor, forget_successor, save_node_metadata};
     pub use crate::outages::with_data::survey_with_data;
     pub use crate::rollouts::{
-        PACKAGED_DNS, failure_entry, port_entry, qualify, replacement_note, stranded_entry,
-        subjects,
+        PACKAGED_DNS, failure_entry, parse_port_entry, port_entry, qualify, replacement_note,
+        stranded_entry, subjects,
     };
     pub use crate::workloads::readmission::part_of;
 }

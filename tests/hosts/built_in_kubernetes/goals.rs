@@ -352,10 +352,12 @@ fn a_port_that_closes_beside_an_open_one_fails_every_run(cluster: &mut Cluster) 
         [workload("Deployment", "wiki", |_| {}), service]
     };
     up(cluster, &objects(Some(8080)), &[], 0);
-    // The port is corrected, or given up.
-    for correction in [Some(8080), None] {
-        for _ in 0..2 {
-            let output = up(cluster, &objects(Some(8000)), &IMPATIENT, 2);
+    // The port is corrected, or given up. The second time, another failure ends the run that closes it.
+    let lost = workload("Deployment", "lost", lose_image);
+    for (other, correction) in [(None, Some(8080)), (Some(lost), None)] {
+        for other in [other, None] {
+            let all: Vec<_> = objects(Some(8000)).into_iter().chain(other).collect();
+            let output = up(cluster, &all, &IMPATIENT, 2);
             assert_has(&output, ":80 (connection refused); check its `targetPort`");
         }
         up(cluster, &objects(correction), &[], 0);

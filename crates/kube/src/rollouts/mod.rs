@@ -51,14 +51,14 @@ pub fn stranded_entry(entry: &str) -> Option<String> {
     (split(entry).0 == "DaemonSet").then(|| format!("Stranded {entry}"))
 }
 
-/// Returns the entry by which later runs remember that `port` of `service` has closed. The entry of the Service
-/// itself would pass as long as another port is open.
+/// Returns the entry by which later runs remember that `port` of `service` was open before an edit. The entry of
+/// the Service itself would pass as long as another port is open.
 pub fn port_entry(service: &str, port: u16) -> String {
     format!("Port {port} of {service}")
 }
 
 /// Returns the Service and the port of a [`port_entry`].
-fn parse_port_entry(entry: &str) -> Option<(&str, u16)> {
+pub fn parse_port_entry(entry: &str) -> Option<(&str, u16)> {
     let (port, service) = entry.strip_prefix("Port ")?.split_once(" of ")?;
     Some((service, port.parse().ok()?))
 }
@@ -186,11 +186,8 @@ async fn assess(
     }
     let (kind, namespace, name) = split(entry);
     if let Some((_, port)) = parse_port_entry(entry) {
-        let mut rollout = situation.object("Service", namespace, name);
-        if let Some(rollout) = &mut rollout {
-            rollout.ports.retain(|address, _| address.port() == port);
-        }
-        return Ok(rollout.into_iter().collect());
+        let service = situation.object("Service", namespace, name);
+        return Ok(service.map(|it| only_port(it, port)).into_iter().collect());
     }
     Ok(match kind {
         _ if entry == PACKAGED_DNS => vec![situation.packaged(namespace, name)],
@@ -225,6 +222,16 @@ async fn assess(
         }
         _ => situation.object(kind, namespace, name).into_iter().collect(),
     })
+}
+
+/// Reduces the rollout of a Service to the test of `port`. The run may not have edited the pods, so their state
+/// is no reason to wait or to fail.
+fn only_port(service: Rollout, port: u16) -> Rollout {
+    let mut rollout = Rollout::default();
+    rollout.ports = service.ports.into_iter().filter(|(it, _)| it.port() == port).collect();
+    (rollout.object, rollout.release) = (service.object, service.release);
+    rollout.backends = service.backends;
+    rollout
 }
 
 /// Deletes the stuck pod of the `StatefulSet` called `entry`, if it has one. Returns a note for the user.

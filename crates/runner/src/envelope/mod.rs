@@ -295,6 +295,9 @@ pub(crate) async fn before_plays(
     let has_work = !envelope.state.lock().plan.is_empty();
     if has_work {
         recording::start(run, envelope, snapshot).await?;
+        if envelope.spec.goal == Goal::Deployed {
+            goal::deployed::begin(run, envelope).await?;
+        }
     }
     Ok(())
 }

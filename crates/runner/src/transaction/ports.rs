@@ -31,7 +31,7 @@ pub(crate) fn client(run: &Run<'_>) -> Option<usize> {
 }
 
 /// Returns the ports of the Services that have a ready pod, including those of `node`, a name and an address.
-pub(super) fn of(workloads: &[WorkloadState], node: Option<(&str, IpAddr)>) -> Ports {
+pub(crate) fn of(workloads: &[WorkloadState], node: Option<(&str, IpAddr)>) -> Ports {
     let mut ports = Ports::new();
     for service in workloads.iter().filter(|it| !it.ready_on.is_empty()) {
         let has_pod = node.is_some_and(|(name, _)| service.ready_on.iter().any(|it| it == name));

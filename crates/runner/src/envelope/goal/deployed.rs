@@ -12,8 +12,8 @@ use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiError};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_kube::__private::{
-    PACKAGED_DNS, failure_entry, port_entry, qualify, replacement_note, rollout_entries,
-    stranded_entry, subjects,
+    PACKAGED_DNS, failure_entry, parse_port_entry, port_entry, qualify, replacement_note,
+    rollout_entries, stranded_entry, subjects,
 };
 
 use super::course::{Course, problem};
@@ -101,6 +101,21 @@ impl Scope {
     }
 }
 
+/// Records the open ports of the Services before the run edits objects. If the run fails or is killed, the next
+/// one could not otherwise tell a port that has closed from one that was never open.
+pub(in crate::envelope) async fn begin(
+    run: &mut Run<'_>,
+    envelope: &Envelope,
+) -> Result<(), Failure> {
+    let open = {
+        let state = envelope.state.lock();
+        let before = state.applications.as_ref().filter(|_| !state.plan.objects.is_empty());
+        before.map(|it| ports::of(&it.workloads, None)).unwrap_or_default()
+    };
+    let entries = open.iter().map(|(address, service)| port_entry(service, address.port()));
+    record(run, entries.collect(), BTreeSet::new()).await
+}
+
 /// Waits for the pending rollouts, compares the other applications with the start, and concludes the run.
 pub(in crate::envelope) async fn observe(
     run: &mut Run<'_>,
@@ -154,7 +169,7 @@ pub(in crate::envelope) async fn observe(
         let result = compare(run, &before, &mut comparison).await;
         record(run, with_stranded(&comparison.lost & &scope.entries), BTreeSet::new()).await?;
         result?;
-        // An edited workload may no longer listen where its Service expects, or may still be starting.
+        // A Service outside the inventory may select an edited workload, and a node's settings may close a port too.
         if scope.is_binding && !comparison.closed.is_empty() {
             let ports = comparison.closed.iter().map(|(service, port)| port_entry(service, *port));
             record(run, ports.collect(), BTreeSet::new()).await?;
@@ -235,6 +250,10 @@ async fn finish_rollouts(
         if problem(rollout).is_some() || !(scope.is_binding || envelope.keeps_changes) {
             finished.remove(&rollout.entry);
         }
+    }
+    // A port that is open may only be served by pods that an unfinished rollout has yet to replace.
+    if !envelope.keeps_changes && due.iter().any(|it| problem(it).is_some()) {
+        finished.retain(|entry| parse_port_entry(entry).is_none());
     }
     let failures = due.iter().filter(|it| it.has_failure && problem(it).is_some());
     let failures = failures.filter(|_| !envelope.keeps_changes);
