@@ -63,7 +63,7 @@ pub fn run_deployment_scenarios(cluster: &mut Cluster) {
         a_port_that_no_longer_matches_its_service_fails(cluster),
         a_port_that_closes_beside_an_open_one_fails_every_run(cluster),
         a_workload_keeps_its_namespace_until_it_serves_in_the_next(cluster),
-        a_worker_that_shares_a_service_fails_until_the_selector_is_narrowed(cluster),
+        a_worker_that_shares_a_service_fails_until_either_advice_is_followed(cluster),
         a_daemon_set_that_has_lost_its_nodes_fails_every_run(cluster),
         a_service_that_has_lost_its_pods_fails_every_run(cluster),
         the_advice_for_a_service_without_a_selector_connects_it(cluster),
@@ -387,7 +387,7 @@ fn a_workload_keeps_its_namespace_until_it_serves_in_the_next(cluster: &mut Clus
     assert_eq!(cluster.kubectl(old), "");
 }
 
-fn a_worker_that_shares_a_service_fails_until_the_selector_is_narrowed(cluster: &mut Cluster) {
+fn a_worker_that_shares_a_service_fails_until_either_advice_is_followed(cluster: &mut Cluster) {
     let with_role = |role: &str, script: &str| {
         workload("Deployment", role, |it| {
             let labels = json!({ "app": "shop", "role": role });
@@ -406,6 +406,16 @@ fn a_worker_that_shares_a_service_fails_until_the_selector_is_narrowed(cluster: 
     assert_has(&output, finding);
     assert_has(&cluster.run("doctor", &["--output", "json"]).1, finding);
     objects[0]["spec"]["selector"]["role"] = json!("http");
+    up(cluster, &objects, &[], 0);
+    assert!(!cluster.run("doctor", &["--output", "json"]).1.contains(finding));
+
+    objects[0] = service("shop", 8080);
+    objects[2]["spec"]["template"]["metadata"]["annotations"] = json!({ "revision": "2" });
+    assert_has(&up(cluster, &objects, &IMPATIENT, 2), "give the workload other labels");
+    let labels = json!({ "role": "worker" });
+    objects[2]["spec"]["selector"]["matchLabels"] = labels.clone();
+    objects[2]["spec"]["template"]["metadata"]["labels"] = labels;
+    cluster.kubectl("delete deployment worker");
     up(cluster, &objects, &[], 0);
     assert!(!cluster.run("doctor", &["--output", "json"]).1.contains(finding));
 }

@@ -119,7 +119,7 @@ pub(super) fn closed_services(facts: &HealthFacts) -> Vec<Assessment> {
         let step = "make its `targetPort` the port on which its pods listen, and let them listen on all addresses, not only on localhost";
         Some(Assessment::warning(Aspect::Workloads, message).advise(step).with_value(NO_CONNECTION))
     };
-    // The probe of such a Service fails whenever it reaches the wrong workload.
+    // Such a Service has an open port, although its probe fails whenever it reaches the wrong workload.
     let is_shared = |service: &WorkloadState| {
         let mut faults = facts.objects.iter().flat_map(|it| &it.faults);
         faults.any(
