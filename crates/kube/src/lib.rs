@@ -41,8 +41,8 @@ pub mod __private {
     pub use crate::json::items;
     pub use crate::maintenance::references::required_objects;
     pub use crate::maintenance::{
-        Cordons, abandon_maintenance, end_interrupted_drains, lasting_budgets, resume_applications,
-        stop_applications, vacate_lost_nodes,
+        Cordons, abandon_maintenance, end_interrupted_drains, lasting_budgets, pinned_workloads,
+        resume_applications, stop_applications, vacate_lost_nodes,
     };
     pub use crate::manifests::applying::rollout_entries;
     pub use crate::manifests::pruning::PROTECTED_KINDS;

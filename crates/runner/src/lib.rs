@@ -99,6 +99,7 @@ pub use workloads::volumes;
 #[doc(hidden)]
 pub mod __private {
     pub use crate::journal::step_journal;
+    pub use crate::transaction::drains::drain_options;
 }
 
 /// The Ansible version whose playbook semantics are implemented.

@@ -70,6 +70,10 @@ const OTHERS: &[(&str, &[Reason])] = &[
     ("ops/src/kubernetes/removed_apis.rs", &[NeedsPods]),
     ("ops/src/local_node.rs", &[OfTheDaemon]),
     ("ops/src/membership/mod.rs", &[NeedsK3s]),
+    (
+        "ops/src/membership/remove.rs",
+        &[FollowedIn("the_advice_for_a_pinned_application_lets_its_node_leave")],
+    ),
     ("ops/src/preflight/mod.rs", &[NeedsAnotherCluster]),
     ("ops/src/restore/check.rs", &[NeedsDamage]),
     ("ops/src/restore/job.rs", &[NeedsInterruption]),

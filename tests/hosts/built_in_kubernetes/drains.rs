@@ -36,6 +36,7 @@ pub fn spare_applications(cluster: &mut Cluster) {
     cluster.ok("up", &[]);
     crate::scenarios![
         a_pod_stays_with_the_files_of_its_host_path(cluster),
+        the_advice_for_a_pinned_application_lets_its_node_leave(cluster),
         the_only_pod_stays_with_its_image(cluster),
         the_only_pod_stays_while_its_replacement_would_not_be_admitted(cluster),
         the_last_ready_pod_outlasts_a_replacement_that_stays_unready(cluster),
@@ -106,10 +107,28 @@ pub fn a_pod_stays_with_the_files_of_its_host_path(cluster: &mut Cluster) {
     cluster.kubectl(&format!("patch deployment notes -p '{pinned}'"));
     cluster.kubectl("rollout status deployment/notes --timeout=300s");
     expect(cluster, &format!("{REBOOT} --check"), 7, "which fits on no other node");
-    expect(cluster, "remove agent1 --yes", 2, "Deployment default/notes would stay down");
-    assert_eq!(cluster.kubectl(&ready_pods("notes")), "1");
-    expect(cluster, "remove agent1 --check --drain-force", 7, "which fits on no other node");
     cluster.kubectl("delete deployment notes --cascade=foreground");
+}
+
+/// Leaves the cluster with a new node on `agent1`.
+fn the_advice_for_a_pinned_application_lets_its_node_leave(cluster: &mut Cluster) {
+    for (advice, ready) in [("label", "1"), ("force", "")] {
+        cluster.kubectl("label node agent1 disk=fast");
+        deploy(cluster, "cache", 1, &json!({ "nodeSelector": { "disk": "fast" } }));
+        cluster.wait_for_replicas("cache", "1");
+        // Without `--yes`, this shows that the refusal precedes the confirmation.
+        expect(cluster, "remove agent1", 6, "Deployment default/cache would stay down");
+        if advice == "label" {
+            cluster.kubectl("label node server1 disk=fast");
+            expect(cluster, "remove agent1 --yes", 0, "Removed agent1");
+        } else {
+            expect(cluster, "remove agent1 --yes --drain-force", 0, "Removed agent1");
+        }
+        assert_eq!(cluster.kubectl(&ready_pods("cache")), ready);
+        cluster.kubectl("delete deployment cache --cascade=foreground");
+        cluster.kubectl("label node server1 disk-");
+        cluster.ok("up", &[]);
+    }
 }
 
 fn the_only_pod_stays_with_its_image(cluster: &mut Cluster) {

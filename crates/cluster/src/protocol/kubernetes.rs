@@ -341,8 +341,6 @@ pub struct DrainObstacles {
     pub host_paths: Vec<MovingHostPath>,
     /// The labels that only this node has and that the inventory has not set, by the workload that selects them.
     pub needed_labels: BTreeMap<String, BTreeMap<String, String>>,
-    /// The workloads that have ready pods only on this node, and whose selectors or tolerations allow no other.
-    pub pinned: Vec<String>,
 }
 
 /// A reason why a drain must not start, and the ways forward.

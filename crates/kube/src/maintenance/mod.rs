@@ -165,10 +165,27 @@ pub(crate) async fn obstacles(
         obstacles.needed_labels = surroundings.needed_labels(node);
         if !drain.force {
             obstacles.host_paths = surroundings.moving_host_paths(node);
-            obstacles.pinned = surroundings.pinned_by_selectors(node);
         }
     }
     Ok(obstacles)
+}
+
+/// Returns the workloads that the removal of all `leaving` nodes would leave down, because selectors or taints allow
+/// them no other node. A node that is not drained, or is drained by force, contributes none.
+pub async fn pinned_workloads(
+    client: &Client,
+    leaving: &[Maintenance],
+) -> Result<Vec<String>, ApiError> {
+    let mut pods = Vec::new();
+    for Maintenance { node, drain } in leaving {
+        if let Some(drain) = drain.as_ref().filter(|it| !it.force) {
+            pods.extend(planning::movable_pods(client, node, &drain.selector).await?);
+        }
+    }
+    let mut surroundings = Surroundings::of(client, pods).await?;
+    surroundings.read_controllers(client).await;
+    let nodes: Vec<&str> = leaving.iter().map(|it| it.node.as_str()).collect();
+    Ok(surroundings.pinned_by_selectors(&nodes))
 }
 
 /// Records the node's workloads, and drains it if that is requested. A failed drain is undone.

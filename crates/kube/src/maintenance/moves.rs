@@ -48,17 +48,20 @@ impl Surroundings {
         moves.filter(|it| it.workload.ready == 1 || it.places.is_empty()).collect()
     }
 
-    /// Returns the workloads that stay down without `node`, unless their owner lets them run elsewhere. No edit
-    /// moves a workload whose volume is tied to the node, and `remove` lists such volumes before it asks.
-    pub(super) fn pinned_by_selectors(&self, node: &str) -> Vec<String> {
+    /// Returns the workloads that stay down without the `leaving` nodes, unless their owner lets them run elsewhere.
+    /// No edit moves a workload whose volume is tied to a node, and `remove` lists such volumes before it asks.
+    pub(super) fn pinned_by_selectors(&self, leaving: &[&str]) -> Vec<String> {
         let has_local_volume = |pod| {
             volumes_of(pod, &self.volumes).any(|volume| {
                 !self.nodes.iter().all(|it| volume.spec.node_affinity.required.admits(it))
             })
         };
-        let mut moves = self.interruptions(node);
-        moves.retain(|it| it.places.is_empty() && !has_local_volume(it.pod));
-        moves.iter().filter_map(|it| name_of(it.pod)).collect()
+        let leaves = |place: &&Node| leaving.contains(&place.metadata.name.as_str());
+        self.moves(leaving.first().unwrap_or(&""), self.confined())
+            .filter(|it| self.obstacle(&it.pod.spec.node_name).is_none())
+            .filter(|it| it.places.iter().all(leaves) && !has_local_volume(it.pod))
+            .filter_map(|it| name_of(it.pod))
+            .collect()
     }
 
     /// Returns whether `place` has a ready replica of `workload` beside which its next pod must not run.
@@ -160,11 +163,33 @@ mod tests {
                 ..Surroundings::default()
             };
             assert_eq!(
-                all.pinned_by_selectors("a").len(),
+                all.pinned_by_selectors(&["a"]).len(),
                 expected,
                 "{selector} {affinity} {places:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_workload_is_pinned_if_all_the_nodes_that_it_selects_leave() {
+        let mut nodes = ["a", "b", "c"].map(node);
+        let mut pods = ["a", "b"].map(|it| pod("web", it, Some("StatefulSet")));
+        for (node, pod) in nodes.iter_mut().zip(&mut pods) {
+            node.metadata.labels.insert("disk".to_owned(), "fast".to_owned());
+            pod.spec.node_selector = parse(json!({ "disk": "fast" }));
+        }
+        let pinned = |leaving: &[&str]| {
+            let leaves = |pod: &&Pod| leaving.contains(&pod.spec.node_name.as_str());
+            let all = Surroundings {
+                nodes: nodes.to_vec(),
+                pods: pods.iter().filter(leaves).cloned().collect(),
+                neighbours: pods.to_vec(),
+                controllers: [("web".to_owned(), json!({}))].into(),
+                ..Surroundings::default()
+            };
+            all.pinned_by_selectors(leaving).len()
+        };
+        assert_eq!([pinned(&["a"]), pinned(&["a", "c"]), pinned(&["a", "b"])], [0, 0, 1]);
     }
 
     #[test]

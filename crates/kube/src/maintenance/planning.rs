@@ -92,12 +92,16 @@ impl Surroundings {
         let unready = all.nodes.iter().filter(|it| it.problem().is_some());
         all.lost_nodes = unready.map(|it| it.metadata.name.clone()).collect();
         all.lost_nodes.extend(silent_nodes(client, Silence::Overdue).await.unwrap_or_default());
-        let controllers = all.workloads().into_iter().map(|workload| async move {
+        all.read_controllers(client).await;
+        Ok(all)
+    }
+
+    pub(super) async fn read_controllers(&mut self, client: &Client) {
+        let controllers = self.workloads().into_iter().map(|workload| async move {
             let controller: Json = client.get(&workload.template_path()?).await.ok()?;
             Some((workload.uid, controller))
         });
-        all.controllers.extend(join_all(controllers).await.into_iter().flatten());
-        Ok(all)
+        self.controllers.extend(join_all(controllers).await.into_iter().flatten());
     }
 
     async fn with_neighbours(client: &Client, pods: Vec<Pod>) -> Result<Self, ApiError> {

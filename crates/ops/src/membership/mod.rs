@@ -9,12 +9,14 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::health::{Aspect, HealthScope};
 use k3sup_rs_cluster::members;
 use k3sup_rs_cluster::members::RemovalImpact;
+use k3sup_rs_cluster::protocol::Maintenance;
 use k3sup_rs_cluster::rolling::gates;
 use k3sup_rs_cluster::safety::{SafetyFinding, node_of};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_runner::__private::drain_options;
 use k3sup_rs_runner::reach::InventoryConnector;
 pub use remove::{RemoveOutcome, remove, remove_nodes};
 pub use replace::{ReplaceOutcome, ReplaceRequest, Replacement, replace};
@@ -285,6 +287,13 @@ impl LeavingNode {
         self.volume_paths =
             Box::pin(leaving::announce(context, &self.inventory, &[&self.name], fate)).await?;
         Ok(())
+    }
+
+    /// Returns the node with the options of its drain, unless it is not drained.
+    fn maintenance(&self) -> Maintenance {
+        let host = self.inventory.host(&self.name).filter(|_| self.reachable);
+        let drain = host.and_then(|it| drain_options(&Engine::new(), &it.vars));
+        Maintenance { node: self.node.clone(), drain }
     }
 
     /// Returns the inventory, without the node's host if that cannot be reached.

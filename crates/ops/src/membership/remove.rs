@@ -2,14 +2,16 @@
 
 use k3sup_rs_ansible::inventory::{HostMention, Inventory};
 use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule};
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_kube::__private::pinned_workloads;
+use k3sup_rs_kube::retry;
 
 use super::{
     Fate, LeavingNode, assess_all, bad_input, converge, inventory_for, node_metadata, refused,
     rehearse, report_pending_changes,
 };
-use crate::kubernetes::require_other_api_server;
+use crate::kubernetes::{self, require_other_api_server};
 use crate::operation::{OperationRequest, OperationSpec};
 use crate::token::is_rotating;
 use crate::{Context, server};
@@ -45,6 +47,7 @@ pub async fn remove_nodes(context: &Context, names: &[&str]) -> Result<RemoveOut
         .run(async |operation| {
             let context = operation.context;
             let mut nodes = assess_all(context, inventory, names).await?;
+            Box::pin(require_other_nodes(context, inventory, &nodes)).await?;
             for node in &mut nodes {
                 node.announce_volumes(context, Fate::Stranded).await?;
             }
@@ -78,6 +81,38 @@ fn require_distinct(names: &[&str]) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Refuses to remove all the nodes that an application may run on.
+async fn require_other_nodes(
+    context: &Context,
+    inventory: &Inventory,
+    nodes: &[LeavingNode],
+) -> Result<(), Failure> {
+    let leaving: Vec<_> = nodes.iter().map(LeavingNode::maintenance).collect();
+    if !kubernetes::is_enabled(inventory) || leaving.iter().all(|it| it.drain.is_none()) {
+        return Ok(());
+    }
+    // The removal may be what repairs the API, and without an API there is no drain.
+    let Ok(client) = kubernetes::connect(inventory, &context.connector(inventory)?).await else {
+        return Ok(());
+    };
+    let pinned = retry(|| pinned_workloads(&client, &leaving)).await.map_err(|error| {
+        Failure::new(ExitCode::HostFailed, format!("cannot list the pods of the nodes: {error}"))
+            .hint("run `k3sup-rs doctor` for the cause, or pass `--no-drain`")
+    })?;
+    if pinned.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "{} would stay down, because selectors or taints allow no node that remains",
+        pinned.join(", ")
+    );
+    let step = "change the `nodeSelector`, affinity or tolerations, or give another node the labels that they select";
+    Err(Refusal::new(message, Remedy::manual(step).then_again())
+        .or(Remedy::again_with("`--drain-force`").to("accept the outage"))
+        .nothing_changed()
+        .into())
 }
 
 /// Removes one node after the other. Returns whether anything changed, or would change.

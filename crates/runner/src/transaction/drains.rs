@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use k3sup_rs_ansible::__private::drain_timeout_ms;
+use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::__private::{DrainObstacle, DrainObstacles, MovingHostPath};
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiQuery, Change, DrainOptions, Maintenance, PathKind, Read, ReadResult,
@@ -43,19 +44,24 @@ fn index_of(run: &Run<'_>, node: &str) -> Option<usize> {
     run.hosts.iter().position(|it| run.cluster.node_name(it.name()) == node)
 }
 
-/// Returns the Node of `host`, with the options of its drain unless the inventory turns that off.
+/// Returns the options for the drain of a host with `vars`, unless they turn that off.
+pub fn drain_options(engine: &Engine, vars: &Vars) -> Option<DrainOptions> {
+    let setting = |expression| eval_host_var(engine, vars, expression);
+    let holds = |condition| engine.condition(condition, vars) == Ok(true);
+    holds("k3sup_setting('drain') | bool").then(|| DrainOptions {
+        timeout_ms: setting("k3sup_setting('drain_timeout')")
+            .and_then(|it| drain_timeout_ms(&it))
+            .unwrap_or_default(),
+        selector: setting("drain_selector").unwrap_or_default(),
+        force: holds("drain_force | default(false) | bool"),
+        grace_period: setting("drain_grace_period").and_then(|it| it.parse().ok()),
+        ..DrainOptions::default()
+    })
+}
+
+/// Returns the Node of `host`, with the options of its drain.
 pub(crate) fn maintenance(run: &Run<'_>, host: &HostRun) -> Maintenance {
-    let setting = |expression| eval_host_var(&run.context.engine, &host.fleet.vars, expression);
-    let drain =
-        host.satisfies(&run.context, "k3sup_setting('drain') | bool").then(|| DrainOptions {
-            timeout_ms: setting("k3sup_setting('drain_timeout')")
-                .and_then(|it| drain_timeout_ms(&it))
-                .unwrap_or_default(),
-            selector: setting("drain_selector").unwrap_or_default(),
-            force: host.satisfies(&run.context, "drain_force | default(false) | bool"),
-            grace_period: setting("drain_grace_period").and_then(|it| it.parse().ok()),
-            ..DrainOptions::default()
-        });
+    let drain = drain_options(&run.context.engine, &host.fleet.vars);
     Maintenance { node: run.cluster.node_name(host.name()).to_owned(), drain }
 }
 
@@ -97,7 +103,7 @@ pub(crate) async fn find_obstacles(run: &mut Run<'_>, indices: &[usize]) {
 
 /// Fails those of `jobs` that would leave files behind, and for which [`find_obstacles`] could not decide:
 /// the drains that follow a hook, and those of nodes that leave the cluster. Also names the labels that
-/// leave with such a node, and fails a removal that would leave a workload without a node.
+/// leave with such a node.
 pub(crate) async fn check_before_start(run: &mut Run<'_>, jobs: &mut [Job]) {
     for item in jobs.iter_mut().filter_map(|job| job.items.first_mut()) {
         let ItemStage::Planned(_, planned) = &item.stage else { continue };
@@ -115,25 +121,11 @@ pub(crate) async fn check_before_start(run: &mut Run<'_>, jobs: &mut [Job]) {
         if drain.is_final && !is_part_of(run, OperationSpec::REPLACE) {
             warn_of_lost_labels(run, index, obstacles.needed_labels);
         }
-        let mut problems = files_left_behind(run, &node, &obstacles.host_paths).await;
-        // After `replace` or `reset`, the node or its successor may take the workloads again.
-        if is_part_of(run, OperationSpec::REMOVE) {
-            problems.extend(left_without_a_node(&obstacles.pinned));
-        }
-        if let Some(obstacle) = problems.first() {
+        if let Some(obstacle) = files_left_behind(run, &node, &obstacles.host_paths).await.first() {
             let message = format!("cannot drain {node}: {obstacle}. No pod was evicted");
             item.stage = ItemStage::Ended(Box::new(ItemOutcome::failed(message)));
         }
     }
-}
-
-fn left_without_a_node(workloads: &[String]) -> Option<DrainObstacle> {
-    let names = Some(workloads.join(", ")).filter(|it| !it.is_empty())?;
-    let obstacle = DrainObstacle::new(
-        format!("{names} would stay down, because selectors or taints allow no other node"),
-        "change the `nodeSelector`, affinity or tolerations, or give another node the labels that they select",
-    );
-    Some(obstacle.or_force("accept the outage"))
 }
 
 /// Names the `needed` labels of each workload that the inventory gives to no node.
