@@ -277,6 +277,14 @@
             state: ready
           run_once: true
           delegate_to: "{{ workload_servers | first }}"
+        # A deleted Node registers again by itself, but possibly only after workloads.yml has set the labels.
+        - name: Label the nodes that have registered late
+          kube_nodes:
+            nodes: "{{ ansible_play_hosts | map('extract', hostvars, 'workload_nodes') | flatten }}"
+            state: labelled
+          run_once: true
+          delegate_to: "{{ workload_servers | first }}"
+          tags: [workloads]
         - name: Check that pods can start
           import_tasks: pod-check.yml
           when: k3sup_setting('pod_check') | bool

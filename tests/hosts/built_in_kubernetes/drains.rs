@@ -37,6 +37,7 @@ pub fn spare_applications(cluster: &mut Cluster) {
     crate::scenarios![
         a_pod_stays_with_the_files_of_its_host_path(cluster),
         the_advice_for_a_pinned_application_lets_its_node_leave(cluster),
+        a_deleted_node_returns_with_its_labels(cluster),
         the_only_pod_stays_with_its_image(cluster),
         the_only_pod_stays_while_its_replacement_would_not_be_admitted(cluster),
         the_last_ready_pod_outlasts_a_replacement_that_stays_unready(cluster),
@@ -129,6 +130,15 @@ fn the_advice_for_a_pinned_application_lets_its_node_leave(cluster: &mut Cluster
         cluster.kubectl("label node server1 disk-");
         cluster.ok("up", &[]);
     }
+}
+
+fn a_deleted_node_returns_with_its_labels(cluster: &mut Cluster) {
+    let labels = "-e '{\"node_labels\": {\"rack\": \"one\"}}'";
+    expect(cluster, &format!("up {labels}"), 0, "The cluster is up");
+    cluster.kubectl("delete node agent1");
+    expect(cluster, &format!("up {labels}"), 0, "The cluster is up");
+    assert_eq!(cluster.kubectl("get node agent1 -o jsonpath={.metadata.labels.rack}"), "one");
+    cluster.ok("up", &[]);
 }
 
 fn the_only_pod_stays_with_its_image(cluster: &mut Cluster) {
