@@ -296,7 +296,7 @@ impl Drop for Fleet {
             let script = "journalctl --no-pager -q -o cat -n 25 -u 'k3s*'; systemctl --failed; \
                           tail -n 25 /var/log/k3s*.log";
             let output = self.network.on(machine, script);
-            let console = self.network.console(&machine.name);
+            let console = self.network.dir.path().join(format!("{}.console", machine.name));
             let console = std::fs::read_to_string(console).unwrap_or_default();
             let last: Vec<_> = console.lines().rev().take(5).collect();
             eprintln!(

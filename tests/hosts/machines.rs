@@ -11,7 +11,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
 
 use crate::cgroups::Group;
 use crate::support::{shown, wait_for};
@@ -25,9 +24,6 @@ pub const NET: &str = "10.77.0";
 /// The privileges that runc needs. `/proc/sys` stays read-only, apart from the machine's own
 /// network settings.
 const POD_PRIVILEGES: [&str; 2] = ["--capability=all", "--system-call-filter=add_key keyctl bpf"];
-
-/// The time in which a machine's init process prints its first line.
-const FIRST_OUTPUT_TIME: Duration = Duration::from_secs(30);
 
 /// The way in which the login user becomes root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -196,36 +192,7 @@ impl Network {
         Machine { name, address, login, root, written: upper, tree, cable, process, group }
     }
 
-    /// Starts systemd-nspawn, and starts it once more if it hangs before the machine's init process runs.
     fn start(&self, name: &str, root: &Path, group: &Group) -> Child {
-        let printed = || fs::metadata(self.console(name)).map_or(0, |it| it.len());
-        let (before, deadline) = (printed(), Instant::now() + FIRST_OUTPUT_TIME);
-        let mut process = self.spawn(name, root, group);
-        while printed() == before {
-            if Instant::now() > deadline {
-                let id = process.id().to_string();
-                let columns = "pid,stat,wchan:32,args";
-                let states =
-                    Command::new("ps").args(["-o", columns, "-p", &id, "--ppid", &id]).output();
-                eprintln!(
-                    "{name} has printed nothing, and starts again: {}",
-                    shown(&states.expect("ps runs"))
-                );
-                cut_power(&process);
-                process.wait().expect("a machine that ran");
-                return self.spawn(name, root, group);
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        process
-    }
-
-    /// Returns the file with everything that the machine `name` has printed.
-    pub fn console(&self, name: &str) -> PathBuf {
-        self.dir.path().join(format!("{name}.console"))
-    }
-
-    fn spawn(&self, name: &str, root: &Path, group: &Group) -> Child {
         let mut command = self.command("sh");
         let enter = "for door; do shift; [ \"$door\" = -- ] && break; echo $$ >\"$door\"; done; exec \"$@\"";
         command.args(["-ec", enter, "sh"]).args(group.procs_files()).args(["--", "setpriv"]);
@@ -241,7 +208,8 @@ impl Network {
                 "-D",
                 text(root),
             ]);
-        let console = fs::File::options().create(true).append(true).open(self.console(name));
+        let console = self.dir.path().join(format!("{name}.console"));
+        let console = fs::File::options().create(true).append(true).open(console);
         let console = console.expect("a file");
         command.stderr(console.try_clone().expect("a file")).stdout(console);
         command.spawn().expect("systemd-nspawn starts")
