@@ -23,8 +23,8 @@ const DISKS: &str = r"cd /srv; mkdir data usb /var/lib/k3sup /mnt/usb
 const ATTEMPTS: &str = "systemctl is-active k3sup-mount-snapshots || true";
 
 /// Waits until a mount no longer counts as a part of the boot.
-pub const AFTER_THE_BOOT: &str = "until [ $(($(systemctl show --value -p FinishTimestampMonotonic) / 1000000 + 32)) -lt \
-    $(cut -d . -f 1 /proc/uptime) ]; do sleep 1; done";
+pub const AFTER_THE_BOOT: &str = "until booted=$(systemctl show --value -p FinishTimestampMonotonic) && [ $booted -gt 0 ] && \
+    [ $((booted / 1000000 + 32)) -lt $(cut -d . -f 1 /proc/uptime) ]; do sleep 1; done";
 
 #[test]
 #[ignore = "needs root and systemd-nspawn: run `cargo xtask test`"]
@@ -93,13 +93,12 @@ fn a_disk_that_no_boot_mounts_stops_a_reboot(fleet: &mut Fleet) {
     let inventory = fleet.inventory();
     fleet.on(HOST, "sed -i '/data-port/s/nofail/noauto/' /etc/fstab; systemctl daemon-reload");
     fleet.on(HOST, AFTER_THE_BOOT);
-    fleet.on(
-        HOST,
-        "systemctl stop k3sup; umount /var/lib/k3sup; mount /var/lib/k3sup; systemctl start k3sup",
-    );
+    // A busy systemd misses an `umount` that `mount` follows at once, and keeps the time of the earlier mount.
+    fleet.on(HOST, "systemctl stop k3sup && systemctl stop var-lib-k3sup.mount");
+    fleet.on(HOST, "mount /var/lib/k3sup && systemctl start k3sup");
     fleet.wait_ready(1);
     let reboot = ["reboot", HOST, "--yes", "-i", &inventory];
-    let refusal = fleet.run(&reboot);
+    let refusal = fleet.run_with_reboots(&reboot);
     assert!(refusal.status.code() == Some(6) && shown(&refusal).contains(FINDING), "{refusal:?}");
     let stop = fleet.run(&["stop", "--yes", "-i", &inventory]);
     assert!(stop.status.success() && shown(&stop).contains(FINDING), "{}", shown(&stop));
