@@ -289,7 +289,10 @@ async fn an_unresponsive_host_is_reported_within_the_timeout() {
         matches!(&error, RemoteError::Unreachable { message, .. } if message.contains("handshake")),
         "{error:?}"
     );
-    drop(silent);
+    // A closed listener still accepts while another test's child process, before its `exec`, has a copy of the socket.
+    let bound = tokio::net::TcpSocket::new_v4().unwrap();
+    bound.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let target = SshTarget { port: bound.local_addr().unwrap().port(), ..target };
     let error = reach(&target, &options).await.0.err().unwrap();
     assert!(error.to_string().contains("refused"), "{error}");
 }
