@@ -119,6 +119,8 @@ fn the_advice_for_a_pinned_application_lets_its_node_leave(cluster: &mut Cluster
         cluster.wait_for_replicas("cache", "1");
         // Without `--yes`, this shows that the refusal precedes the confirmation.
         expect(cluster, "remove agent1", 6, "Deployment default/cache would stay down");
+        assert_eq!(cluster.kubectl(&ready_pods("cache")), "1");
+        expect(cluster, "remove agent1 --check --drain-force", 7, "which fits on no other node");
         if advice == "label" {
             cluster.kubectl("label node server1 disk=fast");
             expect(cluster, "remove agent1 --yes", 0, "Removed agent1");

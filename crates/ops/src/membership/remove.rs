@@ -47,14 +47,22 @@ pub async fn remove_nodes(context: &Context, names: &[&str]) -> Result<RemoveOut
         .run(async |operation| {
             let context = operation.context;
             let mut nodes = assess_all(context, inventory, names).await?;
-            Box::pin(require_other_nodes(context, inventory, &nodes)).await?;
+            let pinned = Box::pin(find_pinned(context, inventory, &nodes)).await?;
+            if let Some(refusal) = pinned.as_deref().and_then(refuse_outage) {
+                return Err(refusal.nothing_changed().into());
+            } else if pinned.is_none() {
+                context.warning(
+                    "warning: the Kubernetes API responds on no server, so it is unknown whether the \
+                     applications can run on the nodes that remain",
+                );
+            }
             for node in &mut nodes {
                 node.announce_volumes(context, Fate::Stranded).await?;
             }
             rehearse(context, &remaining, false).await?;
             operation.begin(&question(&nodes, &inventory.cluster_name)).await?;
             Box::pin(node_metadata::discard(context, inventory, &nodes)).await;
-            let changed = leave_in_turn(context, inventory, nodes).await?;
+            let changed = leave_in_turn(context, inventory, nodes, pinned.is_some()).await?;
             let has_updated = update_remaining(context, &remaining, names).await?;
             report_pending_changes(context, changed || has_updated)?;
             let mut lines: Vec<_> = names.iter().flat_map(|it| inventory.mentions_of(it)).collect();
@@ -83,49 +91,63 @@ fn require_distinct(names: &[&str]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses to remove all the nodes that an application may run on.
-async fn require_other_nodes(
+/// Returns the applications that may run only on `nodes`, or `None` if no API server responds. That is no
+/// failure, because the removal may be what repairs the API.
+async fn find_pinned(
     context: &Context,
     inventory: &Inventory,
     nodes: &[LeavingNode],
-) -> Result<(), Failure> {
+) -> Result<Option<Vec<String>>, Failure> {
     let leaving: Vec<_> = nodes.iter().map(LeavingNode::maintenance).collect();
     if !kubernetes::is_enabled(inventory) || leaving.iter().all(|it| it.drain.is_none()) {
-        return Ok(());
+        return Ok(Some(Vec::new()));
     }
-    // The removal may be what repairs the API, and without an API there is no drain.
     let Ok(client) = kubernetes::connect(inventory, &context.connector(inventory)?).await else {
-        return Ok(());
+        return Ok(None);
     };
-    let pinned = retry(|| pinned_workloads(&client, &leaving)).await.map_err(|error| {
+    retry(|| pinned_workloads(&client, &leaving)).await.map(Some).map_err(|error| {
         Failure::new(ExitCode::HostFailed, format!("cannot list the pods of the nodes: {error}"))
             .hint("run `k3sup-rs doctor` for the cause, or pass `--no-drain`")
-    })?;
-    if pinned.is_empty() {
-        return Ok(());
-    }
+    })
+}
+
+/// Returns the refusal for the `pinned` applications, if there are any.
+fn refuse_outage(pinned: &[String]) -> Option<Refusal> {
     let message = format!(
         "{} would stay down, because selectors or taints allow no node that remains",
         pinned.join(", ")
     );
     let step = "change the `nodeSelector`, affinity or tolerations, or give another node the labels that they select";
-    Err(Refusal::new(message, Remedy::manual(step).then_again())
-        .or(Remedy::again_with("`--drain-force`").to("accept the outage"))
-        .nothing_changed()
-        .into())
+    let refusal = Refusal::new(message, Remedy::manual(step).then_again())
+        .or(Remedy::again_with("`--drain-force`").to("accept the outage"));
+    (!pinned.is_empty()).then_some(refusal)
 }
 
 /// Removes one node after the other. Returns whether anything changed, or would change.
+///
+/// `is_checked` says whether [`find_pinned`] has had an answer. Otherwise the API may return before a drain.
 async fn leave_in_turn(
     context: &Context,
     inventory: &Inventory,
-    nodes: Vec<LeavingNode>,
+    mut nodes: Vec<LeavingNode>,
+    mut is_checked: bool,
 ) -> Result<bool, Failure> {
     // A playbook fails on every host that it cannot reach, also if that host is about to leave.
     let unreachable = nodes.iter().filter(|it| !it.reachable).map(|it| it.name.as_str());
     let mut hosts = unreachable.fold(inventory.clone(), Inventory::without);
     let (mut changed, mut has_fewer_members) = (false, false);
-    for mut node in nodes {
+    while !nodes.is_empty() {
+        if !is_checked
+            && !context.options.check
+            && nodes.first().is_some_and(|it| it.maintenance().drain.is_some())
+            && let Some(pinned) = Box::pin(find_pinned(context, &hosts, &nodes)).await?
+        {
+            if let Some(refusal) = refuse_outage(&pinned) {
+                return Err(refusal.into());
+            }
+            is_checked = true;
+        }
+        let mut node = nodes.remove(0);
         let is_member = node.impact.member.is_some();
         if context.options.check && has_fewer_members && is_member {
             // The playbook would judge the quorum by members that a check has not removed.
