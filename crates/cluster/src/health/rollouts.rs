@@ -60,6 +60,9 @@ pub struct Rollout {
     /// Whether its controller has not seen its latest edit.
     #[serde(default)]
     pub is_unobserved: bool,
+    /// Whether it is a port that cannot be tested yet, because none of its Service's pods is ready.
+    #[serde(default)]
+    pub is_untested: bool,
     /// Whether a run waits for it, but succeeds without it.
     pub is_optional: bool,
     /// A pod of an outdated revision that Kubernetes would never replace.

@@ -228,6 +228,7 @@ async fn assess(
 /// is no reason to wait or to fail.
 fn only_port(service: Rollout, port: u16) -> Rollout {
     let mut rollout = Rollout::default();
+    rollout.is_untested = matches!(service.state, RolloutState::Pending(_));
     rollout.ports = service.ports.into_iter().filter(|(it, _)| it.port() == port).collect();
     (rollout.object, rollout.release) = (service.object, service.release);
     rollout.backends = service.backends;

@@ -176,6 +176,8 @@ fn a_service_needs_a_ready_pod_only_if_it_selects_any() {
     };
     assert_eq!(rollout(&[]).state, RolloutState::Complete);
     assert!(matches!(rollout(&[("new", CRASHING)]).state, RolloutState::Pending(_)));
+    let is_untested = |state| only_port(rollout(&[("new", state)]), 80).is_untested;
+    assert!(is_untested(CRASHING) && !is_untested("ready"));
     assert_eq!(rollout(&[("new", "ready")]).ports.into_values().collect::<Vec<_>>(), [true]);
     let (mut pods, nodes) = (pods(&[("new", "ready")]), &[node("a").state()]);
     pods[0].metadata.labels.insert("app".to_owned(), "bd".to_owned());

@@ -247,7 +247,8 @@ async fn finish_rollouts(
     let foreign = all.iter().filter(|it| !scope.covers(it));
     for rollout in foreign.chain(due.iter().filter(|_| !envelope.keeps_changes)) {
         // Only a wait shows that a pod stays ready.
-        if problem(rollout).is_some() || !(scope.is_binding || envelope.keeps_changes) {
+        let is_unfinished = problem(rollout).is_some() || rollout.is_untested;
+        if is_unfinished || !(scope.is_binding || envelope.keeps_changes) {
             finished.remove(&rollout.entry);
         }
     }
