@@ -152,8 +152,7 @@ async fn apply_next(
         judge::begin(run, index, false).await?;
         let Some(transaction) = run.transactions.open.get_mut(&index) else { continue };
         transaction.record.metadata.get_or_insert(previous);
-        // Labels and taints restart no pod in place. A node that has just registered again does, for its new network.
-        transaction.record.workloads.iter_mut().for_each(|it| it.addresses.clear());
+        transaction.record.is_relabelled = true;
         judge::store(run, index).await?;
         hosts.push(index);
         changed.push(index);

@@ -209,7 +209,7 @@ fn rejected_pods(record: &Record, now: &ClusterHealth) -> Vec<Harm> {
 /// Returns the harm of a restart that has ended running pods. A drained node may restart its daemons.
 pub(super) fn ended_pods(record: &Record, now: &ClusterHealth) -> Vec<Harm> {
     let mut harms = rejected_pods(record, now);
-    harms.extend(restarted_pods(record, now).filter(|_| !record.cordons));
+    harms.extend(restarted_pods(record, now).filter(|_| !record.cordons && !record.is_relabelled));
     harms
 }
 

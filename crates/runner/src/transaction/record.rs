@@ -33,6 +33,10 @@ pub(super) struct Record {
     /// Whether the node was not Ready, or its kubelet did not answer. Like the pods' addresses, it is not stored.
     #[serde(skip)]
     lacks_kubelet: bool,
+    /// Whether the labels and taints are being judged. They restart no pod in place, unlike a Node that has just
+    /// registered again and got a new network.
+    #[serde(skip)]
+    pub(super) is_relabelled: bool,
     /// Whether a test pod has started on the node.
     pub(super) starts_pods: bool,
     /// Whether the control plane has acted on a test Deployment and Service.
@@ -103,6 +107,7 @@ impl Record {
             warnings: component_warnings(health, host),
             workloads,
             lacks_kubelet: lacks_kubelet(health, host),
+            is_relabelled: false,
             starts_pods: false,
             replaces_pods: false,
             admitted: BTreeMap::new(),

@@ -98,6 +98,16 @@ fn a_node_without_a_kubelet_has_no_pods_that_a_restart_could_end() {
 }
 
 #[test]
+fn labels_answer_for_a_rejected_pod_but_not_for_a_new_address() {
+    let mut record = record();
+    record.workloads = web(&json!({ "addresses": { "1": ["a", "::1"] } }));
+    record.is_relabelled = true;
+    let harms = |now| planner::ended_pods(&record, &health(&now)).len();
+    assert_eq!(harms(json!({ "addresses": { "1": ["a", "::3"] } })), 0);
+    assert_eq!(harms(json!({ "rejected": { "1": "NodeAffinity" } })), 1);
+}
+
+#[test]
 fn a_pod_that_ran_on_the_node_and_was_rejected_is_harm_at_once() {
     let mut record = record();
     record.workloads = web(&json!({ "addresses": { "1": ["a", "::1"], "2": ["b", "::2"] } }));
