@@ -137,6 +137,7 @@ pub(super) fn ordinary_edits_succeed(lab: &Lab) {
     after[2] = service("gateway");
     let output = up_with(lab, &after, &[], 0);
     assert_contains(&output, "the variable LEVEL is repeated");
+    assert_contains(&output, "takes the node port or address of Service entry");
     assert_contains(&output, "Service entry has left the inventory, and was deleted");
     assert_eq!(get(lab, "deployment cache")["spec"]["strategy"], after[0]["spec"]["strategy"]);
     assert_eq!(get(lab, "service gateway")["spec"]["ports"][0]["nodePort"], 30181);
@@ -413,4 +414,35 @@ pub(super) fn a_hotfix_that_conflicts_is_edited_and_not_deleted(lab: &Lab) {
         json!([{ "op": "replace", "path": "/spec/template/spec/containers/0/env", "value": env }]);
     kubectl(lab, &format!("patch deployment hotfixed --type json -p '{edit}'"));
     up_with(lab, &[deployment], &[], 0);
+}
+
+pub(super) fn the_advice_for_conflicting_node_ports_works(lab: &Lab) {
+    let services = |numbers: [u16; 2]| {
+        let service = |name: &str, number: u16| {
+            let spec = json!({ "type": "NodePort", "ports": [{ "port": 80, "nodePort": number }] });
+            object("v1", "Service", name, json!({ "spec": spec }))
+        };
+        [service("left", numbers[0]), service("right", numbers[1])]
+    };
+    let (first, swapped) = (services([30191, 30192]), services([30192, 30191]));
+    // The fields of `kubectl apply` are taken over, so they conflict with nothing.
+    let mut applied = first[0].clone();
+    applied["spec"]["ports"][0]["port"] = 8080.into();
+    send(lab, "apply", &applied);
+    up_with(lab, &first, &[], 0);
+    let set_port = |port: u16| {
+        let edit = json!([{ "op": "replace", "path": "/spec/ports/0/port", "value": port }]);
+        kubectl(lab, &format!("patch service left --type json -p '{edit}'"));
+    };
+    set_port(8000);
+    assert_contains(
+        &up_with(lab, &first, &["--check"], 2),
+        "`kubectl -n default edit service left`",
+    );
+    set_port(80);
+
+    assert_contains(&up_with(lab, &swapped, &[], 2), "give both Services unused node ports");
+    up_with(lab, &services([30193, 30194]), &[], 0);
+    up_with(lab, &swapped, &[], 0);
+    assert_eq!(get(lab, "service left")["spec"]["ports"][0]["nodePort"], 30192);
 }

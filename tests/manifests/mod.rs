@@ -74,6 +74,7 @@ fn edits_of_manifests_and_charts_reach_the_cluster() {
     crate::scenarios![
         applying::fields_are_taken_over_from_kubectl(fresh()),
         applying::a_hotfix_that_conflicts_is_edited_and_not_deleted(fresh()),
+        applying::the_advice_for_conflicting_node_ports_works(fresh()),
         applying::an_export_loses_its_missing_owner(fresh()),
         applying::an_entry_sets_the_default_namespace(fresh()),
         applying::warnings_and_missing_namespaces_are_reported(fresh()),

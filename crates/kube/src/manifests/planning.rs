@@ -70,18 +70,7 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
     let mut may_create_namespaces = set.has_other_sources || installs_charts;
     for comparison in &mut comparisons {
         let Desired { name, object, .. } = comparison.desired;
-        let is_replacement = stale.iter().any(|old| services::replaces(object, old));
-        if is_replacement {
-            let rest = services::without_allocations_of(object, &stale);
-            let result = dry_run(client, &comparison.path, &rest).await;
-            comparison.result = result.map(|(_, warnings)| (object.clone(), warnings));
-        } else if let Err(error) = &mut comparison.result
-            && is_invalid(error)
-            && let Some(problem) =
-                services::find_taken_port(client, std::slice::from_ref(object), &staying).await?
-        {
-            error.message = problem;
-        }
+        report.warnings.extend(comparison.plan_allocations(client, &stale, &staying).await?);
         let is_custom = name.group().contains('.') && !name.group().ends_with(".k8s.io");
         // An object cannot be validated before its definition, its class or its quota has been applied.
         let is_checked = match &comparison.rejection {
@@ -196,6 +185,34 @@ pub(super) fn without_diff(object: String, kind: ObjectChangeKind) -> ObjectChan
 }
 
 impl Comparison<'_> {
+    /// Corrects the result for a Service whose node port or address another one has. Returns a warning if it replaces
+    /// a `stale` Service.
+    async fn plan_allocations(
+        &mut self,
+        client: &Client,
+        stale: &[StaleObject],
+        staying: &services::Staying<'_>,
+    ) -> Result<Option<String>, ApiError> {
+        let object = &self.desired.object;
+        if let Some(old) = stale.iter().find(|old| services::replaces(object, old)) {
+            let rest = services::without_allocations_of(object, stale);
+            let result = dry_run(client, &self.path, &rest).await;
+            self.result = result.map(|(_, warnings)| (object.clone(), warnings));
+            return Ok(Some(self.desired.message(&format!(
+                "it takes the node port or address of {}, which must be deleted first, so connections fail for a moment",
+                old.name
+            ))));
+        }
+        if let Err(error) = &mut self.result
+            && is_invalid(error)
+            && let Some(problem) =
+                services::find_taken_port(client, std::slice::from_ref(object), staying).await?
+        {
+            error.message = problem;
+        }
+        Ok(None)
+    }
+
     fn differs(&self) -> bool {
         match (&self.live, &self.result) {
             (Some(live), Ok((applied, _))) => comparable(live) != comparable(applied),

@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use super::prediction::{dry_run, dry_run_replacement, validate_alone};
 use super::pruning::StaleObject;
-use super::{Desired, items, text};
+use super::{Desired, is_invalid, items, ownership, text};
 use crate::Client;
 
 const SIZE: &str = "/spec/resources/requests/storage";
@@ -57,6 +57,14 @@ impl Rejection {
             if dry_run(client, path, &same_size).await.is_ok() {
                 return Some(Self::FixedSize(text(live, SIZE).to_owned()));
             }
+        }
+        if !is_invalid(error) {
+            // Some conflicts are internal errors, such as a node port that two ports of the merged Service have.
+            // A preparation may remove the other field.
+            let is_conflict = ownership::prepared(live, object).is_none()
+                && dry_run_replacement(client, path, object).await.is_ok()
+                && dry_run(client, path, object).await.is_err_and(|again| again == *error);
+            return is_conflict.then_some(Self::ForeignField);
         }
         if !error.is("Invalid") || validate_alone(client, path, object).await.is_some() {
             return None;

@@ -91,6 +91,11 @@ pub(super) async fn find_taken_port(
             let delete = Remedy::delete_object(&name.namespace, &name.kind, &name.name);
             let replace = delete.which("interrupts its clients").then(Remedy::up());
             remedy = remedy.or(replace.when("you are replacing that Service"));
+        } else if staying.objects.contains(&uid(holder)) {
+            // The API server frees a node port only when its Service has been stored without it.
+            let free = Remedy::manual("give both Services unused node ports").then(Remedy::up());
+            let take = free.then(Remedy::manual("set the final node ports")).then(Remedy::up());
+            remedy = remedy.or(take.to("move the node port from that Service"));
         }
         return Ok(Some(format!("{} has the node port {port}; {remedy}", name.qualified())));
     }
