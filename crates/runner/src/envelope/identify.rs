@@ -50,6 +50,19 @@ pub(crate) async fn identify(run: &mut Run<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Names the nodes that a command for the whole cluster leaves out, because the inventory lacks them. A command
+/// that changes the members leaves this to the `up` that follows.
+pub(super) fn warn_of_missed_nodes(run: &Run<'_>, envelope: &Envelope, all: &[Discrepancy]) {
+    let is_for_all_nodes = envelope.spec.identity == IdentityPolicy::Exact
+        && !envelope.spec.settings.compares()
+        && run.context.options.limit.is_none();
+    let missed =
+        all.iter().filter(|it| is_for_all_nodes && it.kind == DiscrepancyKind::MissingNode);
+    for Discrepancy { message, procedure, .. } in missed {
+        run.context.warn(format!("{message}; {procedure}"));
+    }
+}
+
 /// Returns whether `discrepancy` stops a run that owns no envelope.
 fn stops_playbook(run: &Run<'_>, discrepancy: &Discrepancy) -> bool {
     let Some(participation) = run.context.participation else {

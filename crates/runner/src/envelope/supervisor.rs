@@ -80,7 +80,8 @@ impl<'a> Supervision<'a> {
             run.hosts
                 .retain(|host| host.is_server() || (changes_nodes && host.fleet.role.is_some()));
             observe(&mut run, Depth::Nodes).await;
-            identify::admit(&mut run, envelope).await?;
+            let discrepancies = identify::admit(&mut run, envelope).await?;
+            identify::warn_of_missed_nodes(&run, envelope, &discrepancies);
             review::review(&mut run, envelope, None).await?;
             let restarts = restarts::check(&mut run, envelope.spec.restarts, &[]).await;
             let start = Start::of(&run, envelope.spec.goal);

@@ -161,6 +161,14 @@ fn every_command_applies_its_policy_to_every_discrepancy_with_and_without_record
 }
 
 #[test]
+fn an_upgrade_names_the_node_that_the_inventory_lacks() {
+    let mut project = Project::running(Distribution::Embedded, &["s1", "a1"], "");
+    let (expected, _) = arrange(&project, MissingNode);
+    project.admit(OperationSpec::UPGRADE).unwrap();
+    assert!(project.has_warning(expected), "{:?}", project.screen.warnings);
+}
+
+#[test]
 fn a_cluster_is_renamed_without_a_restart_and_a_host_that_was_off_follows() {
     let mut project = Project::running(Distribution::Embedded, &HOSTS, "");
     project.edit(INVENTORY, "prod", "home");
