@@ -55,10 +55,14 @@ pub(super) async fn review(
             read_templates(run, envelope).await;
             Forecast::default()
         };
-    let current =
+    let mut current =
         AppliedRecord { commit: Commit::of(&run.fleet.directory), ..capture(run, envelope, &key) };
     let losses = losses.into_iter().filter(|_| previous.is_none()).collect();
     let previous = previous.unwrap_or_default();
+    // Options such as `--drain-timeout` arrive as extra variables, but hold for one command only.
+    for name in run.fleet.extra.keys().filter(|name| name.split('_').next() == Some("drain")) {
+        current.take_setting(&previous, name);
+    }
     let creation = (playbook.is_some() && installed.is_empty()).then(|| creation(run));
     let difference = Difference::new(&previous, &current);
     plan.settings = difference.settings(run.fleet.distribution);

@@ -15,7 +15,7 @@ use std::cell::Cell;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::InventoryRequest;
+use k3sup_rs_ansible::inventory::{ExtraVars, InventoryRequest};
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::error::ExitCode;
 use k3sup_rs_core::secret::Secret;
@@ -75,6 +75,7 @@ struct Project {
     dir: tempfile::TempDir,
     connector: FakeConnector,
     options: Options,
+    extra: ExtraVars,
     accepts_inventory: bool,
     keeps_changes: bool,
     from_cluster: Option<&'static str>,
@@ -113,6 +114,7 @@ impl Project {
             dir: tempfile::tempdir().unwrap(),
             connector: FakeConnector(Arc::new(Mutex::new(world))),
             options: Options::default(),
+            extra: ExtraVars::new(),
             accepts_inventory: false,
             keeps_changes: false,
             from_cluster: None,
@@ -175,6 +177,7 @@ impl Project {
     fn inventory(&self) -> Result<Inventory, Failure> {
         let request = InventoryRequest {
             sources: vec![self.path("inventory.yaml").display().to_string()],
+            extra: self.extra.clone(),
             outside: Some(Arc::new(ControlMachine::new(Vault::default(), self.dir.path()))),
             ..InventoryRequest::default()
         };

@@ -37,6 +37,18 @@ fn the_plan_names_the_setting_its_effect_and_exactly_the_nodes_that_restart() {
 }
 
 #[test]
+fn the_options_of_a_drain_are_no_change_of_the_inventory() {
+    for site in ["", "drain_timeout: 300s"] {
+        let mut project = cluster(site);
+        for extra in [[("drain_timeout".to_owned(), "25s".into())].into(), ExtraVars::new()] {
+            project.extra = extra;
+            project.up().unwrap();
+            assert_eq!(project.screen.plan, [""; 0], "{site}");
+        }
+    }
+}
+
+#[test]
 fn a_setting_that_a_file_on_the_host_overrides_is_reported() {
     for distribution in DISTRIBUTIONS {
         let mut project = Project::running(distribution, &["s1"], "");
