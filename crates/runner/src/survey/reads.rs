@@ -118,6 +118,10 @@ pub(super) fn fill_observation(
     let Some(ReadResult::Service(service)) = host_state.peek(&service(location)) else { return };
     observation.ports = Some(ports(location, service, host_state));
     observation.service = Some(service.clone());
+    // The view of a K3s agent is only its Node, which stays Ready for most of a minute without a kubelet.
+    if location.k3s.is_some() && !host.is_server() && service.starting && !service.active {
+        observation.view = None;
+    }
     if let Some(ReadResult::Measured(MeasureResult::Log(text))) =
         host_state.peek(&log_read(location))
     {
