@@ -147,8 +147,8 @@ impl Overview {
             }
         }
         let unregistered = self.view.nodes.iter().filter(|node| self.is_unregistered(node));
-        let unregistered =
-            unregistered.map(|it| format!("{0}: Kubernetes has no Node {0}", it.name));
+        let unregistered = unregistered
+            .map(|it| format!("{0}: Kubernetes has no Node {0}; run `k3sup-rs up`", it.name));
         let unchecked = health.assessments.iter().filter(|it| it.severity == Severity::Unknown);
         let more: Vec<String> = unregistered.chain(unchecked.map(Assessment::line)).collect();
         self.problems.extend(more);
