@@ -99,6 +99,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     if args.objects.is_given() {
         return args.objects.restore(snapshot, args.key, &args.run).await;
     }
+    args.objects.refuse_token_file()?;
     let context = args.run.context();
     let outcome = if args.rollback {
         restore::rollback(&context, &args.leave_out).await?

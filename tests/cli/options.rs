@@ -67,6 +67,7 @@ fn snapshots_and_nodes_are_arguments() {
         project.run(&format!("{command} --leave-out s9"), 5, &["s9 is not a server"]);
     }
     project.run("restore", 5, &["required", "SNAPSHOT"]);
+    project.run("restore latest --token-file token", 5, &["`-e @FILE`"]);
     for line in ["restore a --snapshot b", "restore a --rollback", "restart s1 --limit s1"] {
         project.run(line, 5, &["cannot be used with"]);
     }

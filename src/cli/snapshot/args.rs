@@ -231,7 +231,7 @@ pub struct SnapshotAccessArgs {
     /// File containing the token that the cluster had when the snapshot was taken [default: the
     /// bundle's or the cluster's]
     #[arg(long, value_name = "FILE")]
-    token_file: Option<PathBuf>,
+    pub(super) token_file: Option<PathBuf>,
     /// Encryption configuration of the API server, if the snapshot does not contain it
     #[arg(long, value_name = "FILE")]
     encryption_config: Option<PathBuf>,

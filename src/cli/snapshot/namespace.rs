@@ -16,7 +16,7 @@ use crate::ops::restore::namespace::{NamespaceRequest, NamespaceRestore, prepare
 /// The options of `restore` that bring back objects of one namespace.
 #[derive(Debug, Default, clap::Args)]
 #[command(group = clap::ArgGroup::new("namespace_options")
-    .args(["only", "exclude", "into", "overwrite", "drop_unknown_fields", "from", "token_file", "encryption_config"])
+    .args(["only", "exclude", "into", "overwrite", "drop_unknown_fields", "from", "encryption_config"])
     .multiple(true)
     .requires("namespace")
     .conflicts_with_all(["resume", "rollback", "to", "leave_out"]))]
@@ -47,6 +47,16 @@ pub struct NamespaceArgs {
 impl NamespaceArgs {
     pub(in crate::cli) fn is_given(&self) -> bool {
         self.namespace.is_some()
+    }
+
+    /// Refuses `--token-file` in a full restore. The parser would only ask for `--namespace`, which restores much less.
+    pub(in crate::cli) fn refuse_token_file(&self) -> Result<(), Failure> {
+        if self.access.token_file.is_none() {
+            return Ok(());
+        }
+        Err(Failure::new(ExitCode::BadInput, "--token-file works only with --namespace").hint(
+            "to restore the whole cluster, write `token: TOKEN` into a file, and pass `-e @FILE`",
+        ))
     }
 
     pub(in crate::cli) async fn restore(
