@@ -115,6 +115,17 @@ impl Workload {
     pub(super) fn scheduling_problem<'a>(&self, pods: &'a [Pod]) -> Option<&'a str> {
         pods.iter().filter(|pod| self.owns(pod)).find_map(Pod::scheduling_problem)
     }
+
+    /// Explains why a pod is missing, or at least names the node on which it is awaited. That node may be down.
+    fn obstacle(&self, pods: &[Pod]) -> Option<String> {
+        let awaited = || {
+            let mut own = pods.iter().filter(|it| self.owns(it) && it.is_live());
+            let pod = own.find(|it| !it.is_ready() && !it.spec.node_name.is_empty())?;
+            Some(format!("{} is not ready on {}", pod.metadata.name, pod.spec.node_name))
+        };
+        let problem = self.scheduling_problem(pods).map(str::to_owned);
+        problem.or_else(|| self.failure(pods)).or_else(awaited)
+    }
 }
 
 /// Waits for all `workloads`. The error describes those that lack pods. With `skips_unschedulable`,
@@ -156,7 +167,7 @@ async fn lacking(
         }
         let needed = workload.needed_pods(client, discovery).await?;
         if ready < needed {
-            let cause = problem.map(|problem| format!(" ({problem})")).unwrap_or_default();
+            let cause = workload.obstacle(&pods).map(|it| format!(" ({it})")).unwrap_or_default();
             lacking.push(format!("{} has {ready} of {needed} pods ready{cause}", workload.name));
         }
     }
@@ -190,6 +201,16 @@ mod tests {
             assert_eq!(workload.has_recovered(&pods[..1]), is_enough);
             assert!(!workload.has_recovered(&pods[1..]));
         }
+    }
+
+    #[test]
+    fn a_wait_names_the_node_of_the_pod_that_is_not_ready() {
+        let kind = Some("ReplicaSet");
+        let mut pods = [pod("web-1", "a", kind), pod("web-2", "b", kind)];
+        let workload = Workload::of(&pods[0], &pods).unwrap();
+        assert_eq!(workload.obstacle(&pods), None);
+        pods[1].status = parse(json!({ "phase": "Pending" }));
+        assert_eq!(workload.obstacle(&pods).unwrap(), "web-2 is not ready on b");
     }
 
     #[test]
