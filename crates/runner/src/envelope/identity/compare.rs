@@ -274,6 +274,8 @@ impl<'a> Evidence<'a> {
             Discrepancy::clone_of(name, actual)
         } else if is_observed || self.is_unobserved(actual, None) {
             Discrepancy::wrong_machine(name, actual)
+        } else if self.hosts.iter().any(|it| it.node.host != *name && it.node.node == *wanted) {
+            Discrepancy::taken_name(name, actual, wanted)
         } else {
             let is_only_server = host.role == Role::Server
                 && self.servers().count() == 1

@@ -170,6 +170,21 @@ impl Discrepancy {
         )
     }
 
+    /// `wanted` is the node name that the inventory gives both `host` and another host.
+    pub(super) fn taken_name(host: &str, node: &str, wanted: &str) -> Self {
+        Self::on(
+            DiscrepancyKind::RenamedHost,
+            host,
+            format!(
+                "{host} has the node {node}, but the inventory gives it the node name {wanted}, which another host has"
+            ),
+            Remedy::manual(format!(
+                "remove the `node-name` setting of {host}, or set it to {node}"
+            ))
+            .then_again(),
+        )
+    }
+
     pub(super) fn changed_role(host: &str, installed: Role, wanted: Role) -> Self {
         let ((is, old_group), (would_be, new_group)) = (role_names(installed), role_names(wanted));
         let change = Remedy::manual(format!("put it back into `{old_group}` first"))

@@ -161,6 +161,16 @@ fn every_command_applies_its_policy_to_every_discrepancy_with_and_without_record
 }
 
 #[test]
+fn the_node_name_of_another_host_is_not_taken_for_a_new_name() {
+    let mut project = Project::running(Distribution::Embedded, &["s1", "a1", "a2"], "");
+    let setting = "    a2: {config: {node-name: a1}}\n";
+    project.edit(INVENTORY, "    a2:\n", setting);
+    project.assert_refused("the node name a1, which another host has");
+    project.edit(INVENTORY, setting, "    a2:\n");
+    project.up().unwrap();
+}
+
+#[test]
 fn an_upgrade_names_the_node_that_the_inventory_lacks() {
     let mut project = Project::running(Distribution::Embedded, &["s1", "a1"], "");
     let (expected, _) = arrange(&project, MissingNode);
