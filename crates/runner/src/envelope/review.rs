@@ -60,7 +60,10 @@ pub(super) async fn review(
     let losses = losses.into_iter().filter(|_| previous.is_none()).collect();
     let previous = previous.unwrap_or_default();
     // Options such as `--drain-timeout` arrive as extra variables, but hold for one command only.
-    for name in run.fleet.extra.keys().filter(|name| name.split('_').next() == Some("drain")) {
+    let is_drain_setting = |name: &&String| {
+        name.starts_with("drain") && describe_setting(name, run.fleet.distribution).is_some()
+    };
+    for name in run.fleet.extra.keys().filter(is_drain_setting) {
         current.take_setting(&previous, name);
     }
     let creation = (playbook.is_some() && installed.is_empty()).then(|| creation(run));

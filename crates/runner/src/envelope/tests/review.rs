@@ -49,6 +49,15 @@ fn the_options_of_a_drain_are_no_change_of_the_inventory() {
 }
 
 #[test]
+fn a_misspelt_option_of_a_drain_stops_a_first_run() {
+    let mut project = Project::new(Distribution::Embedded, &["s1"]);
+    project.write(SITE, "");
+    project.extra.insert("drain_timout".to_owned(), "25s".into());
+    let failure = project.try_up().unwrap_err();
+    assert!(failure.message.contains("nothing uses `drain_timout`"), "{failure:?}");
+}
+
+#[test]
 fn a_setting_that_a_file_on_the_host_overrides_is_reported() {
     for distribution in DISTRIBUTIONS {
         let mut project = Project::running(distribution, &["s1"], "");
