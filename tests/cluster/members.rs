@@ -212,6 +212,12 @@ fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
     assert_ne!(member_id(&second, "server2"), member_id(&third, "server2"));
     assert_up_changes_nothing(&lab, 4);
 
+    // The inventory is right, so no advice edits it.
+    let taken = format!("{}.11", lab.net);
+    let refusal = lab.refused("replace", &["server3", "--with", &taken], 6);
+    assert!(refusal.contains("an empty host's own address"), "{refusal}");
+    assert!(!refusal.contains("ansible_host"), "{refusal}");
+
     // The same name on a new host.
     lab.lab("kill", "server3");
     std::fs::remove_dir_all(lab.host_dir("server3")).unwrap();
