@@ -37,11 +37,9 @@ pub(crate) async fn identify(run: &mut Run<'_>) -> Result<(), Failure> {
         Participation::Owner(envelope, _) => envelope.spec.identity == IdentityPolicy::Exact,
         Participation::Step(envelope) => !envelope.spec.settings.compares(),
     });
-    for Discrepancy { kind, message, procedure, .. } in
-        discrepancies.iter().filter(|_| is_whole_command)
-    {
-        let text = format!("{message}; {procedure}");
-        if *kind == DiscrepancyKind::MissingServer {
+    for discrepancy in discrepancies.iter().filter(|_| is_whole_command) {
+        let (kind, text) = (discrepancy.kind, discrepancy.to_string());
+        if kind == DiscrepancyKind::MissingServer {
             run.report_findings(&[SafetyFinding::new(SafetyRule::UnknownMember, text)], false);
         } else if !kind.is_conflict() && has_phase(run, Phase::CheckBootstrap) {
             run.context.warn(text);
@@ -58,8 +56,8 @@ pub(super) fn warn_of_missed_nodes(run: &Run<'_>, envelope: &Envelope, all: &[Di
         && run.context.options.limit.is_none();
     let missed =
         all.iter().filter(|it| is_for_all_nodes && it.kind == DiscrepancyKind::MissingNode);
-    for Discrepancy { message, procedure, .. } in missed {
-        run.context.warn(format!("{message}; {procedure}"));
+    for discrepancy in missed {
+        run.context.warn(discrepancy.to_string());
     }
 }
 

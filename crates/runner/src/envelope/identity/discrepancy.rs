@@ -1,5 +1,6 @@
 //! The ways in which hosts differ from an inventory, and the procedure for each.
 
+use std::fmt;
 use std::net::IpAddr;
 
 use k3sup_rs_cluster::checks::{Check, Finding, Severity};
@@ -57,6 +58,13 @@ pub(crate) struct Discrepancy {
     pub(crate) host: Option<String>,
     pub(crate) message: String,
     pub(crate) procedure: Remedy,
+}
+
+/// The text of a warning: the difference and its remedy.
+impl fmt::Display for Discrepancy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.message, self.procedure)
+    }
 }
 
 /// Returns the noun for a host with `role`, and its group.
