@@ -35,7 +35,7 @@ pub struct Args {
     /// The former spelling of the argument SNAPSHOT
     #[arg(long, short, hide = true)]
     pub snapshot: Option<String>,
-    /// Server to restore first [default: the one that has the snapshot, otherwise the first server]
+    /// Server to restore first, and the only server that is searched for SNAPSHOT [default: the one that has the snapshot, otherwise the first server]
     #[arg(long, value_name = "SERVER")]
     pub to: Option<String>,
     /// Continue without this unreachable server; may be repeated

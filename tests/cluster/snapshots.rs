@@ -121,6 +121,30 @@ fn snapshots_are_taken_under_writes_and_listed_in_one_table() {
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
+fn a_restore_without_its_snapshot_says_where_it_searched() {
+    let lab = Lab::new(3, 0);
+    lab.up(&[]);
+    let refusal = lab.refused("restore", &["latest"], 5);
+    assert!(refusal.contains("were searched: server1, server2, server3\n"), "{refusal}");
+    assert!(refusal.contains("run `k3sup-rs snapshot save"), "{refusal}");
+    let shown = shown(&snapshot(&lab, &["show", "latest"]));
+    assert!(shown.contains("no snapshot that `latest` can select"), "{shown}");
+
+    snapshot_ok(&lab, &["save"]);
+    lab.refused("restore", &["latest", "--check"], 7);
+    let has_none = |server: &&str| {
+        std::fs::read_dir(snapshots_dir(&lab, server)).map_or(true, |mut it| it.next().is_none())
+    };
+    let other = ["server1", "server2", "server3"].into_iter().find(has_none).unwrap();
+    for arguments in [&["latest", "--to", other], &["misspelt", "--to", other]] {
+        let refusal = lab.refused("restore", arguments, 5);
+        assert!(refusal.contains(&format!("were searched: {other}\n")), "{refusal}");
+        assert!(refusal.contains("run `k3sup-rs snapshot ls"), "{refusal}");
+    }
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn latest_names_the_damaged_snapshot_that_it_skips() {
     let lab = Lab::new(1, 0);
     lab.up(&[]);

@@ -19,7 +19,7 @@ use super::servers::RestoreServers;
 use crate::snapshot::KeySource;
 use crate::snapshot::lineage::Lineage;
 use crate::snapshot::reader::describe_time;
-use crate::snapshot::selection::{Candidate, is_match, select};
+use crate::snapshot::selection::{Candidate, describe_request, is_match, select};
 use crate::snapshot::stores::parse_s3_path;
 use crate::units;
 use crate::volume::placement::Placement;
@@ -218,9 +218,9 @@ fn validate_snapshot(
     let name = &snapshot.view.name;
     if let Some(problem) = &snapshot.view.problem {
         let message = format!("snapshot {name} cannot be used: {problem}");
-        let others =
-            Remedy::run("snapshot ls").which("lists the snapshots that you can name instead");
-        return Err(Failure::new(ExitCode::BadInput, message).hint(others).hint(UNTOUCHED));
+        return Err(Failure::new(ExitCode::BadInput, message)
+            .hint(list_snapshots())
+            .hint(UNTOUCHED));
     }
     job.distribution
         .check_snapshot_format(&snapshot.view)
@@ -258,12 +258,14 @@ async fn find_snapshot(
     lineage: &Lineage,
 ) -> Result<SnapshotLocation, Failure> {
     let mut candidates: Vec<(SnapshotView, SnapshotLocation)> = Vec::new();
+    let mut searched = Vec::new();
     for server in &mut servers.connected {
         if job.is_left_out(&server.name)
             || preferred_server.is_some_and(|preferred_server| preferred_server != server.name)
         {
             continue;
         }
+        searched.push(server.name.clone());
         let dir = job.snapshot_dir(server);
         let metadata = server.snapshot_metadata_dir();
         for view in server.client.list_snapshots(dir.clone(), metadata).await? {
@@ -275,9 +277,12 @@ async fn find_snapshot(
     match bucket.map(Bucket::list) {
         None => {}
         Some(list) => match list.await {
-            Ok(views) => candidates.extend(
-                views.into_iter().map(|view| (view.clone(), SnapshotLocation::InS3(view.name))),
-            ),
+            Ok(views) => {
+                searched.push("S3".to_owned());
+                candidates.extend(
+                    views.into_iter().map(|view| (view.clone(), SnapshotLocation::InS3(view.name))),
+                );
+            }
             // An S3 failure is not fatal if a server has the snapshot.
             Err(error) => {
                 s3_note = format!(" (cannot list S3: {})", chain(&error));
@@ -294,8 +299,22 @@ async fn find_snapshot(
         s3_note = format!(" (S3 has {} of another cluster; name it to restore it)", other.name);
     }
     let Some((newest, location)) = select(job.context, requested_name, candidates.iter()) else {
-        let on_servers = candidates.iter().filter(|it| !it.is_in_s3()).map(Candidate::view);
-        return Err(not_found(requested_name, bucket.is_some(), &s3_note, on_servers));
+        let has_all_servers = job.inventory.servers().all(|it| searched.contains(&it.name));
+        let advice = match requested_name {
+            // Otherwise S3 or another server may have a better snapshot.
+            "latest" if s3_note.is_empty() && preferred_server.is_none() => {
+                advise_without_latest(&candidates, has_all_servers)
+            }
+            _ => list_snapshots(),
+        };
+        let nor_file =
+            if requested_name == "latest" { "" } else { ", and no local file of that name" };
+        let message = format!(
+            "there is no snapshot {}{nor_file}; these locations were searched: {}{s3_note}",
+            describe_request(requested_name),
+            searched.join(", ")
+        );
+        return Err(Failure::new(ExitCode::BadInput, message).hint(advice).hint(UNTOUCHED));
     };
     let views: Vec<_> = candidates.iter().map(|it| it.0.clone()).filter(is_requested).collect();
     if let Some(other) = lineage.alternative(newest, &views) {
@@ -315,27 +334,24 @@ async fn find_snapshot(
     Ok(location.clone())
 }
 
-/// Returns the error for a name that matches no snapshot. `s3_note` says what was wrong with S3, if anything.
-fn not_found<'a>(
-    requested_name: &str,
-    has_bucket: bool,
-    s3_note: &str,
-    on_servers: impl Iterator<Item = &'a SnapshotView>,
-) -> Failure {
-    let searched_locations = if has_bucket {
-        "it is not a local file, in the snapshot directory of any server, or in S3"
-    } else {
-        "it is not a local file or in the snapshot directory of any server"
-    };
-    let failure =
-        bad_input(format!("there is no snapshot {requested_name}: {searched_locations}{s3_note}"));
+/// Advises a user for whom `latest` selects none of `snapshots`. `is_complete` is false if a server was not searched.
+fn advise_without_latest(
+    snapshots: &[(SnapshotView, SnapshotLocation)],
+    is_complete: bool,
+) -> Remedy {
+    let on_servers = snapshots.iter().filter(|it| !it.is_in_s3()).map(Candidate::view);
     let is_safety = |it: &&SnapshotView| it.problem.is_none() && is_safety_snapshot(&it.name);
     match on_servers.filter(is_safety).max_by_key(|it| it.created_unix_s) {
-        // Otherwise S3 may have a better one.
-        Some(newest) if requested_name == "latest" && s3_note.is_empty() => failure.hint(format!(
-            "`latest` skips the snapshots that commands save before a change; to restore the newest of those, run `k3sup-rs restore {}`",
-            newest.name
-        )),
-        _ => failure,
+        Some(newest) => Remedy::run(&format!("restore {}", newest.name))
+            .because("`latest` skips the snapshots that commands save before a change")
+            .to("restore the newest safety snapshot"),
+        None if is_complete && snapshots.is_empty() => Remedy::run("snapshot save")
+            .to("take a first snapshot")
+            .or_if("you keep a copy elsewhere, name its file instead of `latest`"),
+        None => list_snapshots(),
     }
+}
+
+fn list_snapshots() -> Remedy {
+    Remedy::run("snapshot ls").which("lists the snapshots that you can name instead")
 }

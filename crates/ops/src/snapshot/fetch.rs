@@ -16,7 +16,7 @@ use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
 use k3sup_rs_node::node::wire::WireSecret;
 
 use super::error::SnapshotError;
-use super::selection::{newest, select};
+use super::selection::{describe_request, newest, select};
 use super::stores::{S3, SnapshotStores, StoredSnapshot};
 use super::{KeySource, settings, token};
 use crate::context::Context;
@@ -129,6 +129,7 @@ pub(super) fn select_snapshot(
     let selected =
         select(context, name, in_location).inspect(|_| warn_of_unlisted(context, problems));
     selected.cloned().ok_or_else(|| {
+        let name = describe_request(name);
         let summary = match from {
             Some(location) => format!("{location} has no snapshot {name}"),
             None => format!("there is no snapshot {name}"),

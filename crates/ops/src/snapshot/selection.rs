@@ -19,6 +19,14 @@ pub(crate) fn is_match(name: &str, view: &SnapshotView) -> bool {
     }
 }
 
+/// Returns the words that follow "no snapshot" in the error for a `name` without a match.
+pub(crate) fn describe_request(name: &str) -> &str {
+    match name {
+        "latest" => "that `latest` can select",
+        name => name,
+    }
+}
+
 /// Returns the newest match for `name`. Prefers an intact copy, and a copy on a server to one in S3.
 pub(super) fn newest<'a, T: Candidate>(
     name: &str,
