@@ -71,6 +71,23 @@ fn snapshot_monitor_jobs_follow_the_setting() {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
+fn status_names_an_agent_without_a_node() {
+    let lab = lab(1, 1, "");
+    let status = || lab.ok(["status", "-i", lab.inventory_path()]);
+    lab.up(&["--limit", "server1"]);
+    let printed = status();
+    assert!(printed.contains("needs attention"), "{printed}");
+    assert!(
+        printed.contains("agent1: the cluster has no such node; run `k3sup-rs up"),
+        "{printed}"
+    );
+    lab.up(&[]);
+    let printed = status();
+    assert!(printed.contains("is healthy"), "{printed}");
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_known_mistake_stops_a_command_before_its_node_is_touched() {
     let lab = lab(1, 1, "");
     lab.up(&[]);

@@ -7,8 +7,10 @@ use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::checks::Severity;
 use k3sup_rs_cluster::health::{Aspect, Assessment, ClusterHealth, HealthScope, NodeState};
+use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::{ClusterView, NodeView};
+use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_runner::reach::InventoryConnector;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -119,6 +121,10 @@ impl Overview {
         };
         let (mut problems, health) = tokio::join!(causes, health);
         problems.extend(unreachable.iter().map(|(host, error)| format!("{host}: {error}")));
+        problems.extend(absent_agents(inventory, &view).into_iter().map(|name| {
+            let remedy = Remedy::up().or_if("you have removed it, delete it from the inventory");
+            format!("{name}: the cluster has no such node; {remedy}")
+        }));
         let cluster_name = inventory.cluster_name.clone();
         let mut overview = Self { cluster_name, view, problems, ..Self::default() };
         if let Some(health) = health {
@@ -153,6 +159,21 @@ impl Overview {
         let more: Vec<String> = unregistered.chain(unchecked.map(Assessment::line)).collect();
         self.problems.extend(more);
     }
+}
+
+/// Returns the inventory's agents that have not joined, or whose K3s Node was deleted.
+fn absent_agents<'a>(inventory: &'a Inventory, view: &ClusterView) -> Vec<&'a str> {
+    let node_name =
+        |host: &Host| cluster_node_name(inventory, view, &host.name).unwrap_or_default();
+    let names: Vec<String> = inventory.hosts.iter().map(node_name).collect();
+    // A node without a host may be such an agent under another name, which only the agent can tell.
+    if view.nodes.is_empty() || view.nodes.iter().any(|node| !names.contains(&node.name)) {
+        return Vec::new();
+    }
+    let is_absent = |(host, name): &(&Host, &String)| {
+        host.role() == Some(Role::Agent) && view.nodes.iter().all(|node| node.name != **name)
+    };
+    inventory.hosts.iter().zip(&names).filter(is_absent).map(|(host, _)| &*host.name).collect()
 }
 
 /// Returns whether each member of the store that belongs to `host` is healthy.
