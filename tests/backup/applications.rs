@@ -134,7 +134,7 @@ fn a_recreated_claim_gets_its_volume(lab: &Lab) {
     claim(lab, "photos");
     restore(lab, "photos");
     assert!(is_bound(lab, "photos"));
-    assert_has(&restore(lab, "photos"), &["nothing to do"]);
+    assert_has(&restore(lab, "photos"), &["nothing to do", "add --overwrite"]);
 
     lab.kubectl("delete pv photos --wait=false");
     lab.kubectl(r#"patch pv photos -p '{"metadata":{"finalizers":null}}'"#);

@@ -92,7 +92,9 @@ impl NamespaceArgs {
                 "nothing to do: all objects exist, and the snapshot would not change them; to revert \
                  an earlier edit, name an older snapshot from `k3sup-rs snapshot ls`",
             ),
-            Format::Text => output::line("nothing to do: all objects exist"),
+            Format::Text => output::line(
+                "nothing to do: all objects exist; to replace any that differ from the snapshot, add --overwrite",
+            ),
         }
     }
 }
