@@ -27,8 +27,8 @@ and removing an API that is still in use are refused. If the command is interrup
 #[command(arg = crate::cli::playbook::keep_changes())]
 pub struct Args {
     /// Upgrade target: a local binary, a version, a K3s channel, or a directory of Kubernetes
-    /// programs [default: the inventory's version, or the newest in its K3s channel; for the
-    /// built-in node also this binary]
+    /// programs for the built-in node [default: the inventory's version, or the newest in its K3s
+    /// channel; for the built-in node also this binary]
     #[arg(long, value_name = "BINARY|VERSION|CHANNEL")]
     pub to: Option<String>,
     /// Undo the last upgrade, or the last one from the release in --to. This interrupts the applications, and

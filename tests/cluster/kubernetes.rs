@@ -207,6 +207,8 @@ fn upgrade_refuses_an_api_in_use(lab: &Lab) {
     let programs = kubernetes::programs(VERSION);
     let output = lab.refused("upgrade", &["--to", VERSION, "--check"], 5);
     assert!(output.contains(&format!("has the programs of {OLDER_VERSION}")), "{output}");
+    let output = lab.refused("upgrade", &["--to", programs.parent().unwrap().to_str().unwrap()], 5);
+    assert!(output.contains("has no file kube-apiserver"), "{output}");
     let upgrade = ["--to", programs.to_str().unwrap()];
     let output = lab.refused("upgrade", &upgrade, 6);
     assert!(output.contains("validatingadmissionpolicies"), "{output}");

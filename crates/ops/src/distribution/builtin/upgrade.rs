@@ -91,7 +91,12 @@ fn select_kubernetes(inventory: &mut Inventory, to: &str) -> Result<String, Fail
     let version = if Path::new(to).is_dir() {
         let dir = std::fs::canonicalize(to).map_err(|error| bad_input(format!("{to}: {error}")))?;
         inventory.set_extra("kubernetes_bin_dir", dir.to_string_lossy());
-        program_version(&dir.join("kube-apiserver")).ok_or_else(|| {
+        let api_server = dir.join("kube-apiserver");
+        if !api_server.exists() {
+            return Err(bad_input(format!("{to} has no file kube-apiserver"))
+                .hint("pass the directory that holds the programs themselves, often named `bin`"));
+        }
+        program_version(&api_server).ok_or_else(|| {
             bad_input(format!("{to} has no kube-apiserver that runs on this machine"))
                 .hint("name the version instead: `--to VERSION -e kubernetes_bin_dir=DIRECTORY`")
         })?

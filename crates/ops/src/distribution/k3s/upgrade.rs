@@ -147,6 +147,11 @@ async fn select_release(
         .is_some_and(|(major, minor)| major.parse::<u32>().is_ok() && minor.parse::<u32>().is_ok());
     let is_channel = is_minor || CHANNELS.contains(&to);
     if Version::parse(to).is_none() && !is_channel {
+        if Path::new(to).is_dir() {
+            let binary = Path::new(to).join("k3s");
+            return Err(bad_input(format!("{to} is a directory, but K3s is a single program"))
+                .hint(format!("pass the file of a release, such as {}", binary.display())));
+        }
         return Err(bad_input(format!("{to} is neither a file nor a version of K3s")).hint(
             "a version looks like v1.36.3+k3s1; a channel is `stable`, `latest` or a \
                  minor version such as `v1.36`",
