@@ -130,17 +130,38 @@ fn a_restore_without_its_snapshot_says_where_it_searched() {
     let shown = shown(&snapshot(&lab, &["show", "latest"]));
     assert!(shown.contains("no snapshot that `latest` can select"), "{shown}");
 
+    // A server that cannot be searched may have snapshots.
+    let (reachable, lost) = ("server3: {", "server3: {ansible_connection: ssh, ansible_port: 9, ");
+    lab.replace_in_inventory(reachable, lost);
+    for arguments in [&["latest"][..], &["latest", "--leave-out", "server3"]] {
+        let refusal = lab.refused("restore", arguments, 5);
+        assert!(refusal.contains("were searched: server1, server2\n"), "{refusal}");
+        assert!(refusal.contains("hint: if you keep a copy elsewhere"), "{refusal}");
+    }
+    lab.replace_in_inventory(lost, reachable);
+
     snapshot_ok(&lab, &["save"]);
     lab.refused("restore", &["latest", "--check"], 7);
     let has_none = |server: &&str| {
         std::fs::read_dir(snapshots_dir(&lab, server)).map_or(true, |mut it| it.next().is_none())
     };
     let other = ["server1", "server2", "server3"].into_iter().find(has_none).unwrap();
-    for arguments in [&["latest", "--to", other], &["misspelt", "--to", other]] {
-        let refusal = lab.refused("restore", arguments, 5);
+    let saved = name_of(&listed(&lab)[0]);
+    for name in ["latest", &saved] {
+        let refusal = lab.refused("restore", &[name, "--to", other], 5);
         assert!(refusal.contains(&format!("were searched: {other}\n")), "{refusal}");
-        assert!(refusal.contains("run `k3sup-rs snapshot ls"), "{refusal}");
+        assert!(refusal.contains("omit --to"), "{refusal}");
+        lab.refused("restore", &[name, "--check"], 7);
     }
+    let refusal = lab.refused("restore", &["misspelt"], 5);
+    assert!(refusal.contains("run `k3sup-rs snapshot ls"), "{refusal}");
+
+    // Only the safety snapshot of a restore remains.
+    lab.operate_ok(&["restore", "latest"]);
+    snapshot_ok(&lab, &["rm", &saved, "--yes"]);
+    let refusal = lab.refused("restore", &["latest"], 5);
+    let advice = refusal.split_once("safety snapshot, name ").expect(&refusal).1;
+    lab.refused("restore", &[advice.split(' ').next().unwrap(), "--check"], 7);
 }
 
 #[test]

@@ -300,12 +300,13 @@ async fn find_snapshot(
     }
     let Some((newest, location)) = select(job.context, requested_name, candidates.iter()) else {
         let has_all_servers = job.inventory.servers().all(|it| searched.contains(&it.name));
-        let advice = match requested_name {
-            // Otherwise S3 or another server may have a better snapshot.
-            "latest" if s3_note.is_empty() && preferred_server.is_none() => {
-                advise_without_latest(&candidates, has_all_servers)
-            }
-            _ => list_snapshots(),
+        let mut skipped = servers.connected.iter().filter(|it| !searched.contains(&it.name));
+        let advice = if skipped.any(|it| !job.is_left_out(&it.name)) {
+            Remedy::manual("omit --to").to("search the other servers too")
+        } else if requested_name == "latest" && s3_note.is_empty() {
+            advise_without_latest(&candidates, has_all_servers)
+        } else {
+            list_snapshots()
         };
         let nor_file =
             if requested_name == "latest" { "" } else { ", and no local file of that name" };
@@ -342,13 +343,15 @@ fn advise_without_latest(
     let on_servers = snapshots.iter().filter(|it| !it.is_in_s3()).map(Candidate::view);
     let is_safety = |it: &&SnapshotView| it.problem.is_none() && is_safety_snapshot(&it.name);
     match on_servers.filter(is_safety).max_by_key(|it| it.created_unix_s) {
-        Some(newest) => Remedy::run(&format!("restore {}", newest.name))
+        Some(newest) => Remedy::manual(format!("name {} instead", newest.name))
             .because("`latest` skips the snapshots that commands save before a change")
             .to("restore the newest safety snapshot"),
-        None if is_complete && snapshots.is_empty() => Remedy::run("snapshot save")
+        None if !snapshots.is_empty() => list_snapshots(),
+        None if is_complete => Remedy::run("snapshot save")
             .to("take a first snapshot")
             .or_if("you keep a copy elsewhere, name its file instead of `latest`"),
-        None => list_snapshots(),
+        None => Remedy::manual("name the file of a snapshot instead of `latest`")
+            .when("you keep a copy elsewhere"),
     }
 }
 
