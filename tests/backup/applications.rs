@@ -22,6 +22,7 @@ pub(super) fn restore_all(lab: &Lab) {
         a_release_keeps_one_deployed_revision(lab),
         a_copy_does_not_take_a_free_volume(lab),
         a_recreated_claim_gets_its_volume(lab),
+        overwriting_is_advised_only_for_an_edit(lab),
         a_custom_resource_gets_its_status(lab),
         an_unserved_version_is_converted(lab),
         objects_older_than_a_policy_come_back(lab),
@@ -33,6 +34,7 @@ fn populate(lab: &Lab) {
     for name in ["notes", "photos", "team", "canary", "media", "edge"] {
         lab.kubectl(&format!("create namespace {name}"));
     }
+    lab.kubectl("-n notes create configmap settings --from-literal theme=light");
     define(lab, "Bucket", false);
     define(lab, "Route", true);
     for name in ["notes", "photos", "team"] {
@@ -134,13 +136,22 @@ fn a_recreated_claim_gets_its_volume(lab: &Lab) {
     claim(lab, "photos");
     restore(lab, "photos");
     assert!(is_bound(lab, "photos"));
-    assert_has(&restore(lab, "photos"), &["nothing to do", "add --overwrite"]);
+    assert_has(&restore(lab, "photos"), &["nothing to do"]);
 
     lab.kubectl("delete pv photos --wait=false");
     lab.kubectl(r#"patch pv photos -p '{"metadata":{"finalizers":null}}'"#);
     lab.kubectl("-n photos wait pvc/data --for=jsonpath={.status.phase}=Lost");
     restore(lab, "photos");
     assert!(is_bound(lab, "photos"));
+}
+
+fn overwriting_is_advised_only_for_an_edit(lab: &Lab) {
+    let only = "notes --only configmap/settings";
+    assert_has(&restore(lab, only), &["nothing to do", "name an older snapshot"]);
+    lab.kubectl(r#"-n notes patch configmap settings -p '{"data":{"theme":"dark"}}'"#);
+    assert_has(&restore(lab, only), &["nothing to do", "add --overwrite"]);
+    restore(lab, &format!("{only} --overwrite"));
+    assert_eq!(lab.get("-n notes configmap settings")["data"]["theme"], "light");
 }
 
 fn a_custom_resource_gets_its_status(lab: &Lab) {

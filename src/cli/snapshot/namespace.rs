@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_backup::__private::keeps_edits;
 use k3sup_rs_backup::Selector;
 use k3sup_rs_backup::namespace::{Action, Plan, Scope};
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -88,12 +89,12 @@ impl NamespaceArgs {
                 "done: the objects are back in {}{files}",
                 request.scope.target()
             )),
-            Format::Text if request.scope.overwrite => output::line(
-                "nothing to do: all objects exist, and the snapshot would not change them; to revert \
-                 an earlier edit, name an older snapshot from `k3sup-rs snapshot ls`",
+            Format::Text if keeps_edits(&restore.plan) => output::line(
+                "nothing to do: all objects exist; to replace the objects that differ, add --overwrite",
             ),
             Format::Text => output::line(
-                "nothing to do: all objects exist; to replace any that differ from the snapshot, add --overwrite",
+                "nothing to do: all objects exist, and the snapshot would not change them; to undo \
+                 an earlier edit or deletion, name an older snapshot from `k3sup-rs snapshot ls`",
             ),
         }
     }

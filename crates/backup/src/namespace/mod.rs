@@ -16,7 +16,7 @@ mod dependents;
 mod helm;
 mod live;
 mod order;
-mod plan;
+pub(crate) mod plan;
 mod selection;
 mod settings;
 #[cfg(test)]

@@ -19,6 +19,9 @@ use crate::{StoredObject, json};
 /// The kinds whose specification is immutable.
 const IMMUTABLE_KINDS: [&str; 3] = ["Job", "PersistentVolumeClaim", "Pod"];
 
+/// The note on an object that is kept although it differs.
+const KEPT_EDIT: &str = "differs from the snapshot; --overwrite replaces it";
+
 /// The effect of a step on its object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -153,6 +156,11 @@ impl Plan {
     pub fn has_changes(&self) -> bool {
         self.count(Action::Keep) < self.steps.len()
     }
+}
+
+/// Returns whether `plan` keeps an object that [`Scope::overwrite`] would replace.
+pub fn keeps_edits(plan: &Plan) -> bool {
+    plan.steps.iter().flat_map(|step| &step.notes).any(|note| note == KEPT_EDIT)
 }
 
 /// Returns the steps that restore `selection`, or all reasons why it cannot be restored.
@@ -342,7 +350,7 @@ impl<'a> Planner<'a> {
             return Action::Finish;
         }
         if differs && is_requested {
-            candidate.notes.push("differs from the snapshot; --overwrite replaces it".to_owned());
+            candidate.notes.push(KEPT_EDIT.to_owned());
         } else if is_immutable && self.scope.overwrite {
             candidate.notes.push("is immutable, and is not overwritten".to_owned());
         }
