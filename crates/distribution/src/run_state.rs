@@ -53,6 +53,12 @@ pub trait RunState {
     /// Returns the cached result of `read` on `host`.
     fn observed(&self, host: &str, read: &Read) -> Option<&ReadResult>;
 
+    /// Returns the read of the cluster as `host` sees it, whose result [`Self::cluster_view`] considers.
+    #[doc(hidden)]
+    fn cluster_read(&self, _host: &str) -> Option<Read> {
+        None
+    }
+
     /// Returns the most authoritative view of the cluster that any node has reported.
     fn cluster_view(&self) -> Option<&ClusterView>;
 

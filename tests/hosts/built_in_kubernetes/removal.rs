@@ -2,8 +2,35 @@
 
 use serde_json::json;
 
-use super::cluster::Cluster;
+use super::KUBELET_VERSIONS;
+use super::cluster::{Cluster, HOSTS};
 use crate::pods::IMAGE;
+use crate::support::kubernetes::{self, OLDER_VERSION, VERSION};
+
+#[test]
+#[ignore = "needs Kubernetes and root: run `cargo xtask test`"]
+fn a_removed_host_returns_after_an_upgrade() {
+    let mut cluster = Cluster::boot(OLDER_VERSION, &[HOSTS[0], HOSTS[3]]);
+    cluster.fleet.common = cluster.fleet.common.replace("[web.yaml]", "[]");
+    cluster.ok("up", &["--yes"]);
+    cluster.fleet.switch_off("agent1");
+    // `Cluster::ok` would switch the host on again.
+    cluster.fleet.ok("remove", &["agent1", "--yes"]);
+    let agents = cluster.fleet.groups.remove("agents").unwrap();
+    let common = &mut cluster.fleet.common;
+    *common =
+        common.replace(&kubernetes::variables(OLDER_VERSION), &kubernetes::variables(VERSION));
+    cluster.fleet.ok("upgrade", &["--yes"]);
+
+    cluster.fleet.groups.insert("agents", agents);
+    cluster.fleet.switch_on("agent1");
+    cluster.fleet.network.wait_for_logins(cluster.fleet.machine("agent1"));
+    let (code, output) = cluster.run("upgrade", &["--yes"]);
+    assert!(code != Some(0) && output.contains("`k3sup-rs up` installs it"), "{output}");
+    cluster.ok("up", &["--yes"]);
+    assert_eq!(cluster.kubectl(KUBELET_VERSIONS), [VERSION; 2].join(" "));
+    assert!(cluster.ok("status", &[]).contains("is healthy"));
+}
 
 /// Moves the directories of `agent1` to a disk that also has other files. Runs before `up`.
 pub fn link_directories(cluster: &Cluster) {

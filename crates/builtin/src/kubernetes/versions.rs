@@ -7,6 +7,7 @@ use k3sup_rs_cluster::__private::check_kubernetes_skew;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::ReadResult;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, Version};
+use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::{RunHost, RunState};
@@ -21,7 +22,22 @@ pub(super) struct VersionChoice {
     pub(super) is_kept: bool,
 }
 
+/// Returns whether the cluster is known to have no node or member `name`, as after its removal.
+fn is_outside_cluster(run: &dyn RunState, name: &str) -> bool {
+    // A snapshot lacks the nodes that joined after it, and an agent's view lists no nodes.
+    let view = run.cluster_view().filter(|view| view.ready && !run.is_past_fence());
+    view.is_some_and(|view| {
+        !view.nodes.is_empty()
+            && view.nodes.iter().all(|node| node.name != name)
+            && view.members.iter().all(|member| node_of(&member.name) != name)
+    })
+}
+
+/// Returns the version of the node on `host`. A host that was off during its removal has a release, but no node.
 fn installed_version(run: &dyn RunState, host: &RunHost<'_>) -> Option<String> {
+    if is_outside_cluster(run, host.name) {
+        return None;
+    }
     match run.observed(host.name, &current_release_read(host.layout?))? {
         ReadResult::Path(Some(link)) => {
             let target = link.target.as_deref()?;
@@ -46,11 +62,11 @@ pub(super) async fn choose(
     run: &mut dyn RunState,
     nodes: &[NodeSettings],
 ) -> Result<BTreeMap<String, VersionChoice>, Failure> {
-    let reads = run
-        .hosts()
-        .iter()
-        .map(|host| Vec::from_iter(host.layout.map(current_release_read)))
-        .collect();
+    let reads_of = |host: &RunHost<'_>| {
+        let cluster = run.cluster_read(host.name).filter(|_| host.role == Some(Role::Server));
+        cluster.into_iter().chain(host.layout.map(current_release_read)).collect()
+    };
+    let reads = run.hosts().iter().map(reads_of).collect();
     run.read_hosts(reads).await;
     let (mut choices, mut versions) = (BTreeMap::new(), Vec::new());
     for node in nodes.iter().filter(|node| !node.programs().is_empty()) {

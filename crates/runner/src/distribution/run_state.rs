@@ -105,6 +105,10 @@ impl RunState for Run<'_> {
         self.hosts.iter().find(|host| host.name() == name)?.host_state.peek(read)
     }
 
+    fn cluster_read(&self, host: &str) -> Option<Read> {
+        Some(self.cluster.locations.get(host)?.cluster_read())
+    }
+
     fn cluster_view(&self) -> Option<&ClusterView> {
         self.best_view()
     }
