@@ -216,6 +216,7 @@ fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
     let taken = format!("{}.11", lab.net);
     let refusal = lab.refused("replace", &["server3", "--with", &taken], 6);
     assert!(refusal.contains("an empty host's own address"), "{refusal}");
+    assert!(refusal.contains("to reuse a host of another cluster"), "{refusal}");
     assert!(!refusal.contains("ansible_host"), "{refusal}");
 
     // The same name on a new host.

@@ -194,11 +194,17 @@ async fn find_replacement(
             return Err(bad_input(format!("the inventory has no host {with}")).hint(hint));
         };
         let moved = inventory.clone().moved(&old.name, with).map_err(bad_input)?;
-        // The comparison and its advice speak of the inventory, but this address is from the command line.
+        // The comparison speaks of the inventory, but this address is from the command line. Its advice
+        // would edit the inventory, or act on the host at the old address.
         operation.identify(&moved).await.map_err(|mut failure| {
             failure.message = format!("with {} at {with}, {}", old.name, failure.message);
-            let hint = "`--with` needs an empty host's own address, not a virtual IP or a node's";
-            failure.hints = vec![hint.to_owned(), "nothing was changed".to_owned()];
+            failure.hints = [
+                "`--with` needs an empty host's own address, not a virtual IP or a node's",
+                "to reuse a host of another cluster, take it out with the command `remove` and that cluster's inventory",
+                "nothing was changed",
+            ]
+            .map(str::to_owned)
+            .into();
             failure
         })?;
         (Replacement::Address(with.clone()), moved, old.name.as_str())
