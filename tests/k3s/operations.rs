@@ -99,6 +99,7 @@ fn a_known_mistake_stops_a_command_before_its_node_is_touched() {
     assert!(output.contains("missing-resolv.conf"), "{output}");
     let output = lab.refused("upgrade", &["--to", lab.dir.path().to_str().unwrap()], 5);
     assert!(output.contains("is a directory, but K3s is a single program"), "{output}");
+    assert!(output.contains("pass the file `k3s` of a release, or its version"), "{output}");
     let flag = lab.dir.path().join("flag");
     for place in ["node", "control"] {
         let before = format!("touch {}", flag.display());

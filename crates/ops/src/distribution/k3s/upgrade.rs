@@ -26,6 +26,10 @@ use crate::upgrade::FollowUp;
 /// The K3s release channels, other than the per-minor ones such as `v1.36`.
 const CHANNELS: [&str; 3] = ["stable", "latest", "testing"];
 
+/// The advice for a path in `--to` that is not a K3s binary.
+const PASS_A_RELEASE: &str =
+    "nothing was changed; pass the file `k3s` of a release, or its version";
+
 #[async_trait(?Send)]
 impl Upgrade for K3s {
     async fn resolve_target(
@@ -137,8 +141,7 @@ async fn select_release(
         inventory.set_extra("k3s_binary", path);
         let bytes = std::fs::read(path).map_err(|error| bad_input(format!("{to}: {error}")))?;
         if !bytes.starts_with(b"\x7fELF") && !bytes.starts_with(b"#!") {
-            return Err(bad_input(format!("{to} is not a program"))
-                .hint("nothing was changed; pass the file `k3s` of a release, or its version"));
+            return Err(bad_input(format!("{to} is not a program")).hint(PASS_A_RELEASE));
         }
         return Ok(k3sup_rs_core::version::k3s_binary_version(&bytes));
     }
@@ -148,9 +151,8 @@ async fn select_release(
     let is_channel = is_minor || CHANNELS.contains(&to);
     if Version::parse(to).is_none() && !is_channel {
         if Path::new(to).is_dir() {
-            let binary = Path::new(to).join("k3s");
             return Err(bad_input(format!("{to} is a directory, but K3s is a single program"))
-                .hint(format!("pass the file of a release, such as {}", binary.display())));
+                .hint(PASS_A_RELEASE));
         }
         return Err(bad_input(format!("{to} is neither a file nor a version of K3s")).hint(
             "a version looks like v1.36.3+k3s1; a channel is `stable`, `latest` or a \
