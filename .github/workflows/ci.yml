@@ -31,6 +31,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # The upgrade test builds the last release.
+          fetch-depth: 0
       - name: Install the prerequisites
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"

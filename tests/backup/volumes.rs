@@ -2,6 +2,7 @@
 
 use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -18,16 +19,21 @@ const DESCRIBE: &str = "cd \"$V/\"; find . -name '.k3sup-*' -prune -o -printf '%
 struct Node {
     home: tempfile::TempDir,
     fixture: Json,
+    program: PathBuf,
 }
 
 impl Node {
     /// Creates a node whose volume has files, and whose repository is empty.
     fn new() -> Self {
+        Self::running(BINARY.into())
+    }
+
+    fn running(program: PathBuf) -> Self {
         prerequisites::root();
         let home = tempfile::tempdir().unwrap();
         let text = include_str!("../fixtures/volumes-format-1.json")
             .replace("HOME", home.path().to_str().unwrap());
-        let node = Self { home, fixture: serde_json::from_str(&text).unwrap() };
+        let node = Self { home, fixture: serde_json::from_str(&text).unwrap(), program };
         let restic = prerequisites::tool("K3SUP_TEST_RESTIC", "restic/bin/restic");
         node.sh(&format!(
             "ln -s {} restic; mkdir state; echo '{}' >state/state.json; {FILL}",
@@ -53,13 +59,14 @@ impl Node {
 
     fn open(&self) -> String {
         self.sh(&format!(
-            "echo '{}' >config.json; {BINARY} host-task open-repository config.json 2>&1 || true",
-            self.fixture["config.json"]
+            "echo '{}' >config.json; {} host-task open-repository config.json 2>&1 || true",
+            self.fixture["config.json"],
+            self.program.display()
         ))
     }
 
     fn start(&self, request: &Json) -> Child {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(&self.program);
         command.args(["host-task", "volumes"]).process_group(0);
         let mut child = command
             .stdin(Stdio::piped())
@@ -123,6 +130,24 @@ fn backup_request(force: bool) -> Json {
 }
 
 const RESTORED: &str = "\"restored\"";
+
+mod released {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs the release, restic and root: run `cargo xtask test-upgrade`"]
+    fn its_backup_is_restored_and_continued() {
+        let mut node = Node::running(prerequisites::release());
+        let original = node.sh(DESCRIBE);
+        assert_eq!(node.back_up(false), "");
+        node.program = BINARY.into();
+        node.sh("rm -r 'my disk'");
+        node.restore(false, RESTORED);
+        assert_eq!(node.sh(DESCRIBE), original);
+        assert_eq!(node.back_up(false), "");
+        assert_eq!(node.backup_count(), 2);
+    }
+}
 
 #[test]
 #[ignore = "needs restic and root: run `cargo xtask test`"]

@@ -11,6 +11,7 @@ mod load_balancers;
 mod members;
 pub(crate) mod outages;
 mod refusals;
+mod released;
 mod restore;
 mod rotation;
 mod s3_settings;

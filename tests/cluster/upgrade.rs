@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 use crate::support::cluster::{Writer, assert_one_cluster};
 use crate::support::seed::{Random, max_kills};
 use crate::support::store::Store;
-use crate::support::{BINARY, Lab, build, prerequisites, shown, wait_for};
+use crate::support::{BINARY, Lab, build, shown, wait_for};
 
 /// Returns a copy of this program that reports another version.
 fn build(lab: &Lab, version: &str) -> PathBuf {
@@ -229,31 +229,5 @@ fn an_upgrade_killed_at_any_point_completes_on_rerun() {
             assert!(!binary(&lab, host, ".upgrading").exists());
         }
     }
-    assert_no_writes_lost(&lab, writer);
-}
-
-#[test]
-#[ignore = "needs an earlier release: set K3SUP_TEST_EARLIER"]
-fn manual_a_cluster_of_an_earlier_release_is_upgraded_under_load() {
-    let earlier =
-        prerequisites::variable("K3SUP_TEST_EARLIER", "the program of an earlier release");
-    let lab = Lab::new(3, 1);
-    let up = lab
-        .command_of(earlier.as_ref(), ["up", "-i", lab.inventory_path(), "--yes"])
-        .output()
-        .unwrap();
-    assert!(up.status.success(), "{}", shown(&up));
-    let writer = Writer::start(&lab, &[1, 2, 3], "mixed");
-    writer.wait_for_more(100);
-    let next = PathBuf::from(BINARY);
-    upgraded(&lab, &next, &["--limit", "server2"]);
-    writer.wait_for_more(100);
-    // Leadership moves while the cluster has members of both releases.
-    lab.operate_ok(&["restart"]);
-    upgraded(&lab, &next, &[]);
-    all_run(&lab, 3, 4, concat!("v", env!("CARGO_PKG_VERSION")));
-    let written = writer.written();
-    eprintln!("{} writes, {} failed", written.acknowledged.len(), written.errors.len());
-    assert!(written.errors.is_empty(), "{:#?}", written.errors);
     assert_no_writes_lost(&lab, writer);
 }

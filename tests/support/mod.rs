@@ -13,6 +13,7 @@
     reason = "each test binary uses a part of it; tests fail by panicking, and print diagnostics"
 )]
 
+pub mod age_keys;
 pub mod bucket;
 pub mod build;
 pub mod cluster;

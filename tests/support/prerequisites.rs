@@ -37,6 +37,12 @@ pub fn tool(variable: &str, default: &str) -> PathBuf {
     path
 }
 
+/// Returns the program of the last release.
+#[track_caller]
+pub fn release() -> PathBuf {
+    tool("K3SUP_TEST_EARLIER", "last-release/k3sup-rs")
+}
+
 /// Returns the value of an environment variable that a `manual_` test needs. It must name `what`.
 #[track_caller]
 pub fn variable(name: &str, what: &str) -> String {

@@ -7,7 +7,8 @@ use k3sup_rs::rpc::client::{Client, TlsFiles, connect};
 use k3sup_rs::rpc::pb::etcdserverpb::alarm_request::AlarmAction;
 use k3sup_rs::rpc::pb::etcdserverpb::{
     AlarmRequest, AlarmType, DeleteRangeRequest, HashKvRequest, Member, MemberAddRequest,
-    MemberListRequest, MemberRemoveRequest, PutRequest, RangeRequest, SnapshotRequest,
+    MemberListRequest, MemberRemoveRequest, MoveLeaderRequest, PutRequest, RangeRequest,
+    SnapshotRequest, StatusRequest, StatusResponse,
 };
 use tonic::Status;
 
@@ -204,6 +205,19 @@ impl Store {
         let mut cluster = self.client.cluster.clone();
         let request = MemberRemoveRequest { id };
         self.call(async move { cluster.member_remove(request).await }).map(drop)
+    }
+
+    /// Returns the status of the member that responds.
+    pub fn status(&self) -> Result<StatusResponse, Status> {
+        let mut maintenance = self.client.maintenance.clone();
+        Ok(self.call(async move { maintenance.status(StatusRequest {}).await })?.into_inner())
+    }
+
+    /// Asks the leader, which must be the only endpoint, to hand over to another member.
+    pub fn move_leader(&self, target_id: u64) -> Result<(), Status> {
+        let mut maintenance = self.client.maintenance.clone();
+        let request = MoveLeaderRequest { target_id };
+        self.call(async move { maintenance.move_leader(request).await }).map(drop)
     }
 
     /// Returns the cluster ID and the members, from the local state of the member that responds.

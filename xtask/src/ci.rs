@@ -50,6 +50,7 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
     step("xtask", || check_xtask(sh))?;
     process::all_succeeded([
         step("tests on hosts with pods", || pods.wait()),
+        step("upgrade from the last release", || test::upgrade(sh)),
         step("installation methods", || dist::smoke_test::run(sh, false)),
         test::run_without_pods(sh, Selection::WithoutLongTests),
     ])

@@ -23,6 +23,9 @@ xflags::xflags! {
             optional --soak
         }
 
+        /// Upgrade a cluster of the last release, and open its backups. Needs root.
+        cmd test-upgrade {}
+
         /// Run random sequences of faults and operations on a cluster, and check it after each step.
         cmd chaos {
             /// One of lab (the default), hosts, pods and k3s. All but the first need root.
@@ -95,7 +98,7 @@ xflags::xflags! {
         cmd tools {
             /// Default: all. One of etcd-tools, s3, ssh-tools, trouble-tools, balancers, clients,
             /// patroni, ansible, hosts, etcd-client, kubernetes, kubernetes-hosts, helm, restic, sops,
-            /// postgresql, linters. Only by name: system-hosts, ansible-bench, etcd-bench.
+            /// postgresql, last-release, linters. Only by name: system-hosts, ansible-bench, etcd-bench.
             repeated name: String
         }
 

@@ -52,6 +52,7 @@ fn run(flags: Xtask) -> Result<()> {
         XtaskCmd::Lint(_) => lint::run(sh),
         XtaskCmd::Book(_) => book::run(sh),
         XtaskCmd::Test(args) => test::install_tools_and_run(sh, args.soak),
+        XtaskCmd::TestUpgrade(_) => test::upgrade(sh),
         XtaskCmd::Chaos(options) => chaos::run(sh, options),
         XtaskCmd::K3s(options) => k3s::run(sh, options),
         XtaskCmd::Vm(options) => vm::run(sh, options),

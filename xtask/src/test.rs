@@ -23,6 +23,9 @@ const SOAK_SETTINGS: [(&str, &str); 7] = [
 /// Selects the tests on real hosts that run pods.
 const KUBERNETES_TESTS: &str = "test(built_in_kubernetes::)";
 
+/// Selects the tests that need the program of the last release.
+const UPGRADE_TESTS: &str = "test(::released::)";
+
 /// The ordinary user who runs the quick tier.
 const USER: &str = "k3sup-test";
 
@@ -46,6 +49,7 @@ pub(crate) fn install_tools_and_run(sh: &Shell, soak: bool) -> Result<()> {
     }
     step("test tools", || tools::install(sh, &[]))?;
     process::all_succeeded([
+        step("upgrade from the last release", || upgrade(sh)),
         run_without_pods(sh, Selection::All),
         step("tests on hosts with pods", || Ok(with_pods(sh, Selection::All)?.run()?)),
     ])
@@ -58,10 +62,16 @@ pub(crate) fn with_pods(sh: &Shell, selection: Selection) -> Result<Cmd<'_>> {
     Ok(ignored(sh, KUBERNETES_TESTS, selection)?.env("K3SUP_TEST_HOSTS", image))
 }
 
+/// Upgrades a cluster of the last release. No write may fail, so no other test runs meanwhile.
+pub(crate) fn upgrade(sh: &Shell) -> Result<()> {
+    tools::install(sh, &["last-release", "kubernetes", "restic"].map(String::from))?;
+    Ok(ignored(sh, UPGRADE_TESTS, Selection::All)?.run()?)
+}
+
 /// Runs all other tests, and continues after a failure. The tools must be installed.
 pub(crate) fn run_without_pods(sh: &Shell, selection: Selection) -> Result<()> {
     sh.set_var("K3SUP_TEST_ETCDCTL", tools::etcd::install(sh)?);
-    let slow = ignored(sh, &format!("not {KUBERNETES_TESTS}"), selection)?
+    let slow = ignored(sh, &format!("not ({KUBERNETES_TESTS} or {UPGRADE_TESTS})"), selection)?
         .arg("--lib")
         // Tests may create and remove users.
         .env("K3SUP_TEST_ROOT", "1")

@@ -8,11 +8,8 @@ use std::time::{Duration, Instant};
 
 use super::hosts::{Platform, is_server};
 use super::testbed::Testbed;
+use crate::support::age_keys::{IDENTITY, RECIPIENT};
 use crate::support::shown;
-
-/// The key pair of the bundles. A passphrase would cost a second of CPU time for each use.
-const IDENTITY: &str = "AGE-SECRET-KEY-16ZGCUXVQ757R3KLG5455D07DC0EPWN7MFQ77X6EUJZGVE8PYVPYQ4XSRUH";
-const RECIPIENT: &str = "age1ufg2uamlzh96t4vfpq6zqhj03qvlmsp9hdyzws3fdcwsuev7qvpq3ufef7";
 
 /// The number of bundles to keep. A restore of the oldest undoes several steps.
 const KEPT_BACKUPS: usize = 4;

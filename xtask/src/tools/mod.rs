@@ -11,6 +11,7 @@ mod etcd_client;
 pub(crate) mod host_image;
 pub(crate) mod kubernetes;
 pub(crate) mod python;
+mod release;
 pub(crate) mod vm_image;
 
 use std::path::{Path, PathBuf};
@@ -26,7 +27,7 @@ use crate::workspace::target_dir;
 type Installer = fn(&Shell) -> Result<Option<PathBuf>>;
 
 /// The tools of the full test suite.
-const TEST_TOOLS: [(&str, Installer); 17] = [
+const TEST_TOOLS: [(&str, Installer); 18] = [
     ("etcd-tools", |sh| etcd::install(sh).map(|clients| Some(clients.into()))),
     ("s3", |sh| s3_servers(sh).map(Some)),
     ("ssh-tools", |sh| ssh_tools(sh).map(|()| None)),
@@ -43,6 +44,7 @@ const TEST_TOOLS: [(&str, Installer); 17] = [
     ("helm", |sh| kubernetes::install_helm(sh).map(Some)),
     ("restic", |sh| restic(sh).map(Some)),
     ("sops", |sh| sops(sh).map(Some)),
+    ("last-release", |sh| release::install(sh).map(Some)),
     ("linters", |sh| {
         apt::provide(sh, &[("shellcheck", "shellcheck"), ("ruby", "ruby")]).map(|()| None)
     }),
