@@ -24,7 +24,7 @@ jobs:
     timeout-minutes: ${{ github.event_name == 'schedule' && 300 || 120 }}
     # The tests use Debian 12's packages, and boot hosts with systemd-nspawn as root.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
       volumes: ["/lib/modules:/lib/modules:ro"]
     steps:
@@ -46,6 +46,10 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - uses: actions/setup-node@v6
+        if: matrix.part == 'tests'
+        with:
+          node-version: 26
       - run: .ci/run
         if: matrix.part == 'checks'
       - name: Run all tests, with those that .ci/run leaves out
@@ -64,7 +68,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 45
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v5
         with:
@@ -81,21 +85,9 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 30
     container:
-      image: rust:trixie
+      image: rust:1.100-trixie
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - run: cargo test --locked --test integration cli::portability
-
-  # The `rust-version` of Cargo.toml.
-  oldest-rust:
-    runs-on: ubuntu-latest
-    timeout-minutes: 20
-    container:
-      image: rust:1.90-bookworm
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-      - run: cargo check --locked

@@ -59,7 +59,7 @@ jobs:
     timeout-minutes: 300
     # The tests use Debian 12's packages, and boot hosts with systemd-nspawn as root.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
       volumes: ["/lib/modules:/lib/modules:ro"]
     steps:

@@ -16,7 +16,7 @@ jobs:
     timeout-minutes: 180
     # Each package is tried in its own network namespace, which needs privileges.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5

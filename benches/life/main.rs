@@ -102,7 +102,7 @@ fn leader(cluster: &cluster::Cluster) -> usize {
                     continue;
                 };
                 let answer = answer.into_inner();
-                let own = answer.header.map(|header| header.member_id).unwrap_or_default();
+                let own = answer.header.map_or_default(|header| header.member_id);
                 if own == answer.leader && own != 0 {
                     return at;
                 }

@@ -90,7 +90,7 @@ async fn client(n: usize, connection: Client, latencies: Arc<parking_lot::Mutex<
 
 /// Writes keys with leases that are left to expire.
 async fn leases(mut connection: Client) {
-    for number in 0_u64.. {
+    for number in 0..=u64::MAX {
         let request = LeaseGrantRequest { ttl: LEASE_S, id: 0 };
         let lease = connection.lease.lease_grant(request).await.expect("a lease").into_inner().id;
         let key = format!("{}{number}", fanout::PREFIX).into();

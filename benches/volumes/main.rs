@@ -30,7 +30,7 @@ fn shell(home: &Path, script: &str) -> String {
         .output()
         .expect("a shell");
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy_owned(output.stdout)
 }
 
 /// Returns the seconds until the results of `command` are on disk, and the MiB of its largest process.

@@ -119,7 +119,7 @@ fn listed(paths: &[PathBuf]) -> String {
 }
 
 fn ambiguous(paths: &[PathBuf]) -> Failure {
-    let first = paths.first().map(|path| path.display().to_string()).unwrap_or_default();
+    let first = paths.first().map_or_default(|path| path.display().to_string());
     Failure::new(ExitCode::BadInput, format!("found several inventories: {}", listed(paths)))
         .hint(format!("select an inventory, for example with -i {first}"))
 }

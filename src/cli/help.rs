@@ -53,7 +53,7 @@ pub(super) fn with_groups(command: Command) -> Command {
         let _ = writeln!(template, "\n{header}{heading}:{header:#}");
         for name in *names {
             let about = command.find_subcommand(name).and_then(Command::get_about);
-            let about = about.map(ToString::to_string).unwrap_or_default();
+            let about = about.map_or_default(ToString::to_string);
             let padding = " ".repeat(width - name.len());
             let _ = writeln!(template, "  {literal}{name}{literal:#}{padding}  {about}");
         }

@@ -54,8 +54,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         return output::write_all(to_yaml(&config.document)?.as_bytes());
     }
     let file = args.file.as_deref().or(config.inventory_file()).map(Path::to_string_lossy);
-    let file =
-        file.map(|it| format!(" --kubeconfig {}", shell_words::quote(&it))).unwrap_or_default();
+    let file = file.map_or_default(|it| format!(" --kubeconfig {}", shell_words::quote(&it)));
     let path = config.merge(args.file, args.switch)?;
     warn_if_world_readable(&path);
     let name = shell_words::quote(&config.context_name);

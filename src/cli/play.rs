@@ -114,6 +114,6 @@ fn split_playbook_path(path: &Path) -> Result<(PathBuf, String), Failure> {
         .file_name()
         .and_then(|name| name.to_str())
         .ok_or_else(|| bad_input("invalid file name for a playbook"))?;
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let directory = path.parent().filter(|parent| !parent.is_empty());
     Ok((directory.unwrap_or(Path::new(".")).to_owned(), name.to_owned()))
 }

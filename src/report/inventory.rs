@@ -68,10 +68,10 @@ fn connection(host: &Host) -> String {
         Connection::Local => "local".to_owned(),
         Connection::Lab { address } => format!("lab {address}"),
         Connection::Ssh(ssh) => {
-            let user = ssh.user.as_ref().map(|user| format!("{user}@")).unwrap_or_default();
+            let user = ssh.user.as_ref().map_or_default(|user| format!("{user}@"));
             let is_ipv6 = ssh.address.contains(':');
             let address = if is_ipv6 { format!("[{}]", ssh.address) } else { ssh.address.clone() };
-            let port = ssh.port.map(|port| format!(":{port}")).unwrap_or_default();
+            let port = ssh.port.map_or_default(|port| format!(":{port}"));
             format!("ssh {user}{address}{port}")
         }
     }
@@ -100,7 +100,7 @@ pub(crate) fn groups(inventory: &Inventory) -> Map<String, Json> {
 }
 
 fn child_groups<'a>(inventory: &'a Inventory, group: &str) -> &'a [String] {
-    inventory.children.get(group).map(Vec::as_slice).unwrap_or_default()
+    inventory.children.get(group).map_or_default(Vec::as_slice)
 }
 
 /// Renders the group tree like `ansible-inventory --graph`.

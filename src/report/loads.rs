@@ -25,7 +25,7 @@ impl HostLoad {
     /// Creates the entry for a host that did not respond.
     pub fn unknown(host: &str, reason: &str) -> Self {
         // The host name has its own column.
-        let reason = reason.strip_prefix(&format!("{host}: ")).unwrap_or(reason);
+        let reason = reason.trim_prefix(&format!("{host}: "));
         Self {
             host: host.to_owned(),
             load_milli: None,

@@ -181,7 +181,7 @@ impl CompactOutput {
             _ if result.ignored => "failed, and ignored:",
             _ => "FAILED",
         };
-        let message = shorten(&result.message.as_deref().map(clean).unwrap_or_default());
+        let message = shorten(&result.message.as_deref().map_or_default(clean));
         let (task, is_unreachable) = (task_label(result), result.status == Status::Unreachable);
         let detail = match &self.step {
             _ if message.is_empty() => task,

@@ -159,5 +159,5 @@ fn in_a_browser(lab: &Lab, url: &str) -> String {
     let home = lab.dir.path().join("browser");
     let output = browser.arg(url).env("HOME", home).output().unwrap();
     assert!(output.status.success(), "{}", shown(&output));
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy_owned(output.stdout)
 }

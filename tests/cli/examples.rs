@@ -30,7 +30,7 @@ fn run_k3sup(args: &[&str]) -> String {
     }
     let output = command.args(args).current_dir(ROOT).output().expect("the binary runs");
     assert!(output.status.success(), "{args:?}: {}", shown(&output));
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy_owned(output.stdout)
 }
 
 /// Asserts that `program` accepts a file of the repository.

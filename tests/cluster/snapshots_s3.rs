@@ -1,5 +1,6 @@
 //! Snapshot copies in a real S3 server, including rejected, hanging and interrupted requests.
 
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
@@ -97,7 +98,7 @@ async fn an_upload_that_is_cut_off_leaves_no_object_and_the_file_as_it_was() {
     assert!(std::fs::read(&fetched).unwrap() == before);
     assert!(direct.download(&view.name, &fetched).await.is_err(), "never overwrites");
     let missing = direct.download("etcd-snapshot-s1-8", &home.path().join("x")).await.unwrap_err();
-    assert!(matches!(missing, S3Error::Missing { .. }), "{missing}");
+    assert_matches!(missing, S3Error::Missing { .. });
     assert!(!home.path().join("x").exists());
     direct.remove(&view.name).await.unwrap();
     direct.remove(&view.name).await.unwrap();
@@ -112,10 +113,10 @@ async fn wrong_keys_are_reported_as_denied() {
     let (path, view) = file(home.path(), 1000);
     let bucket = Bucket::open(&config(&s3.endpoint(), Duration::from_secs(120))).unwrap();
     let error = bucket.upload(&path, &view).await.unwrap_err();
-    assert!(matches!(error, S3Error::Denied { .. }), "{error}");
+    assert_matches!(error, S3Error::Denied { .. });
     assert!(!error.to_string().contains("hunter2"), "{error}");
     let error = bucket.list().await.unwrap_err();
-    assert!(matches!(error, S3Error::Denied { .. }), "{error}");
+    assert_matches!(error, S3Error::Denied { .. });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -126,7 +127,7 @@ async fn an_unresponsive_server_times_out() {
     let (path, view) = file(home.path(), 1000);
     let bucket = Bucket::open(&config(&endpoint, Duration::from_secs(1))).unwrap();
     let error = bucket.upload(&path, &view).await.unwrap_err();
-    assert!(matches!(error, S3Error::Timeout { .. }), "{error}");
+    assert_matches!(error, S3Error::Timeout { .. });
     drop(listener);
 }
 
@@ -171,7 +172,7 @@ async fn a_timed_out_multipart_upload_is_aborted() {
     let (path, view) = file(home.path(), 9 * 1024 * 1024);
     let bucket = Bucket::open(&config(&stuck.endpoint, Duration::from_secs(2))).unwrap();
     let error = bucket.upload(&path, &view).await.unwrap_err();
-    assert!(matches!(error, S3Error::Timeout { .. }), "{error}");
+    assert_matches!(error, S3Error::Timeout { .. });
     assert_eq!(stuck.unfinished(), 0);
 }
 

@@ -166,7 +166,7 @@ impl Fleet {
     pub fn ok(&self, verb: &str, more: &[&str]) -> String {
         let output = self.run(&[&[verb, "-i", &self.inventory()], more].concat());
         assert!(output.status.success(), "{verb}: {}", shown(&output));
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        String::from_utf8_lossy_owned(output.stdout)
     }
 
     /// Like [`Self::run`], for a command that reboots machines.
@@ -272,7 +272,7 @@ impl Fleet {
     pub fn etcdctl(&self, line: &str) -> String {
         let output = self.etcdctl_command(line).output().expect("sh runs");
         assert!(output.status.success(), "etcdctl {line}: {}", shown(&output));
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        String::from_utf8_lossy_owned(output.stdout)
     }
 
     /// Returns a service's exposure score from `systemd-analyze security`, in tenths.

@@ -61,7 +61,7 @@ pub fn ok(hosts: &impl Hosts, args: &[&str]) -> String {
     let output = hosts.run(&[args, &["-i", inventory.to_str().expect("UTF-8")]].concat());
     assert!(output.status.success(), "{args:?}: {}", shown(&output));
     eprintln!("{}: {:.1} s", args.join(" "), started_at.elapsed().as_secs_f32());
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy_owned(output.stdout)
 }
 
 /// Asserts that the cluster is complete, has exactly these test objects, and is as the inventory says.

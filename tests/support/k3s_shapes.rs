@@ -249,7 +249,7 @@ impl Step {
 pub fn succeed(cluster: &mut dyn Cluster, arguments: &[&str]) -> String {
     let output = cluster.run(arguments);
     assert!(output.status.success(), "{arguments:?}: {}", shown(&output));
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy_owned(output.stdout)
 }
 
 fn create_marker(cluster: &mut dyn Cluster, output: &str) {

@@ -37,7 +37,7 @@ pub fn try_kubectl(lab: &Lab, line: &str) -> Output {
 pub fn kubectl(lab: &Lab, line: &str) -> String {
     let output = try_kubectl(lab, line);
     assert!(output.status.success(), "kubectl {line}: {}", shown(&output));
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy_owned(output.stdout)
 }
 
 /// Waits until all custom resources are served. `kubectl wait` alone fails on a definition that has

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
-use tokio_rustls::rustls::{ServerConfig, ServerConnection, StreamOwned, crypto};
+use tokio_rustls::rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use super::kubernetes;
 
@@ -26,7 +26,7 @@ impl Mirror {
         let certificate = dir.join("mirror.crt");
         std::fs::write(&certificate, key.cert.pem()).expect("the certificate");
         let private = PrivateKeyDer::try_from(key.signing_key.serialize_der()).expect("PKCS #8");
-        let config = ServerConfig::builder_with_provider(crypto::ring::default_provider().into())
+        let config = ServerConfig::builder_with_provider(k3sup_rs_core::pki::tls::provider())
             .with_safe_default_protocol_versions()
             .and_then(|it| {
                 it.with_no_client_auth().with_single_cert(vec![key.cert.der().clone()], private)

@@ -180,5 +180,5 @@ pub fn status(home: &Path, config: &str, variables: &str, more: &[&str], input: 
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(4), "no node runs there");
-    String::from_utf8_lossy(&output.stderr).into_owned()
+    String::from_utf8_lossy_owned(output.stderr)
 }

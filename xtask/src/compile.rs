@@ -102,6 +102,6 @@ impl<'a> Library<'a> {
     /// Returns the crate name and hash that identify this build, such as `bytes-0a1b2c3d`.
     pub(crate) fn unit_name(&self) -> String {
         let stem = self.path.file_stem().unwrap_or_default().to_string_lossy();
-        stem.strip_prefix("lib").unwrap_or(&stem).to_owned()
+        stem.trim_prefix("lib").to_owned()
     }
 }

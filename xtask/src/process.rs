@@ -102,7 +102,7 @@ impl Drop for Job {
 /// Returns `pid` followed by the IDs of its descendants.
 fn process_tree(pid: String) -> Vec<String> {
     let children = Command::new("pgrep").args(["--parent", &pid]).output();
-    let children = children.map(|output| output.stdout).unwrap_or_default();
+    let children = children.map_or_default(|output| output.stdout);
     let mut pids = vec![pid];
     for child in String::from_utf8_lossy(&children).lines() {
         pids.extend(process_tree(child.to_owned()));

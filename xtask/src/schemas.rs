@@ -99,7 +99,7 @@ fn go_fields(go: &str) -> BTreeMap<(&str, u32), GoField> {
     let mut fields = BTreeMap::new();
     let mut current = "";
     for line in go.lines().map(str::trim).filter(|line| !line.starts_with("//")) {
-        if let Some(name) = line.strip_prefix("type ").and_then(|it| it.strip_suffix(" struct {")) {
+        if let Some(name) = line.strip_circumfix("type ", " struct {") {
             current = name;
         }
         let Some((declaration, tags)) = line.split_once('`') else { continue };

@@ -12,7 +12,7 @@ mod glibc;
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
-use std::ffi::{c_int, c_long};
+use std::ffi::c_long;
 use std::time::{Duration, Instant};
 
 use libmimalloc_sys as mi;
@@ -76,9 +76,6 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// `mi_option_purge_delay` (mimalloc v3, `include/mimalloc.h`).
-const PURGE_DELAY: c_int = 15;
-
 /// The purge delay in milliseconds. Arenas, which hold most memory, use ten times this value.
 const PURGE_DELAY_MS: c_long = 10;
 
@@ -86,7 +83,7 @@ const PURGE_DELAY_MS: c_long = 10;
 /// use.
 pub fn shorten_purge_delay() {
     // SAFETY: any thread may set an option at any time, and mimalloc validates the option number.
-    unsafe { mi::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS) }
+    unsafe { mi::mi_option_set(mi::mi_option_purge_delay, PURGE_DELAY_MS) }
 }
 
 /// Returns the unused memory of this thread and the arenas to the OS. Can take milliseconds, so
@@ -167,7 +164,7 @@ mod tests {
     fn purge_delay_option_is_set() {
         super::shorten_purge_delay();
         // SAFETY: as above.
-        let delay = unsafe { mi::mi_option_get(super::PURGE_DELAY) };
+        let delay = unsafe { mi::mi_option_get(mi::mi_option_purge_delay) };
         assert_eq!(delay, super::PURGE_DELAY_MS);
         super::release_unused();
     }

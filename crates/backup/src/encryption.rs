@@ -49,7 +49,7 @@ impl Keyring {
     pub fn add(&mut self, configuration: &Secret) -> Result<(), String> {
         // The parser's message may quote a key.
         let document = k3sup_rs_core::yaml::parse("", configuration.expose()).ok();
-        let configuration = document.map(|it| it.root().to_json()).unwrap_or_default();
+        let configuration = document.map_or_default(|it| it.root().to_json());
         if json::text(&configuration, "/kind") != "EncryptionConfiguration" {
             return Err("it is not an EncryptionConfiguration".to_owned());
         }

@@ -133,7 +133,7 @@ impl Provisioner for BuiltInProvisioner {
         let servers = run.hosts().into_iter().filter(|host| host.role == Some(Role::Server));
         let settings = servers.map(|host| {
             let args = run.engine().evaluate(&expression, host.inventory_vars);
-            (host.name, args.map(|args| flatten_strings(&args.value)).unwrap_or_default())
+            (host.name, args.map_or_default(|args| flatten_strings(&args.value)))
         });
         critical_mismatches(&settings.collect::<Vec<_>>())
     }

@@ -115,7 +115,7 @@ impl Remedy {
     /// Takes over advice from a released type, which can hold it only as text.
     pub fn from_hint(hint: &str) -> Self {
         let step = |text: &str| {
-            let command = text.strip_prefix("run `k3sup-rs ").and_then(|it| it.strip_suffix('`'));
+            let command = text.strip_circumfix("run `k3sup-rs ", '`');
             match command {
                 Some(arguments) if !arguments.contains('`') => Self::run(arguments),
                 _ if text.contains("`k3sup-rs ") => Self::of(Action::Prose(text.to_owned())),

@@ -28,7 +28,7 @@ pub fn parse_lenient(text: &str) -> Result<Duration, InvalidDuration> {
 }
 
 fn nanoseconds(text: &str) -> Option<i128> {
-    let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let mut rest = text.trim_prefix(['-', '+']);
     if rest == "0" {
         return Some(0);
     }

@@ -18,7 +18,7 @@ pub use tree::remove_dir_all;
 /// directories are synced, because even a synced file is lost in a power cut if its parent
 /// directory is.
 pub fn create_private_dir(dir: &Path) -> io::Result<()> {
-    let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
+    let is_missing = |dir: &&Path| !dir.is_empty() && !dir.is_dir();
     let missing: Vec<&Path> = dir.ancestors().take_while(is_missing).collect();
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     for new_dir in missing {
@@ -51,7 +51,7 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
 /// Returns the directory that contains `path`, or `.` for a bare name.
 pub fn parent(path: &Path) -> &Path {
     match path.parent() {
-        Some(dir) if !dir.as_os_str().is_empty() => dir,
+        Some(dir) if !dir.is_empty() => dir,
         _ => Path::new("."),
     }
 }

@@ -205,6 +205,8 @@ impl DerivedKeys {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// Written by `ansible-vault encrypt` 2.19.
@@ -230,10 +232,7 @@ mod tests {
         assert_eq!(right.open(WRITTEN).unwrap().expose(), "open sesame");
         assert_eq!(vault(&[]).open(WRITTEN), Err(VaultError::NoPassword));
         assert_eq!(vault(&[("a", "b")]).open(WRITTEN), Err(VaultError::WrongPassword));
-        assert!(matches!(
-            right.open("$ANSIBLE_VAULT;1.1;AES256\n30"),
-            Err(VaultError::Malformed(_))
-        ));
+        assert_matches!(right.open("$ANSIBLE_VAULT;1.1;AES256\n30"), Err(VaultError::Malformed(_)));
     }
 
     #[test]

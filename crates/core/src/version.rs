@@ -18,7 +18,7 @@ const K3S_VERSION_PATTERN: &str =
 pub fn current_version() -> &'static str {
     // Prevent constant folding: the complete marker must appear in the binary.
     let marker = std::hint::black_box(VERSION_MARKER);
-    marker.strip_prefix("k3sup-rs build ").and_then(|rest| rest.strip_suffix(';')).unwrap_or(marker)
+    marker.strip_circumfix("k3sup-rs build ", ';').unwrap_or(marker)
 }
 
 /// Returns the version of the k3sup-rs binary in `bytes`, or `None` if it is another program.

@@ -104,7 +104,7 @@ async fn save(connection: &Connection, file: &Path) -> Result<(), Failure> {
     let io_failure = |error: std::io::Error| {
         Failure::new(ExitCode::Error, format!("{}: {error}", file.display()))
     };
-    let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let directory = file.parent().filter(|parent| !parent.is_empty());
     let mut temp_file = tempfile::Builder::new()
         .prefix(".snapshot-")
         .suffix(".part")

@@ -4,9 +4,11 @@
 //! This module does not interpret the messages. Buffers are zeroed on drop, because any frame may
 //! contain a secret.
 
+use std::convert::Infallible;
 use std::io;
 
 use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
+use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -21,44 +23,24 @@ pub enum FrameError {
     /// The frame exceeds [`HOST_FRAME_BYTES_MAX`]. No part of it was sent.
     #[error("a message of {0} bytes exceeds the limit of {HOST_FRAME_BYTES_MAX}")]
     TooLong(usize),
+    /// The message has no encoding.
+    #[error("cannot encode a message between the control node and the executor: {0}")]
+    Encode(#[from] SerializerError<Infallible, Infallible>),
     /// The body is not a valid message of the expected type.
     #[error("invalid message between the control node and the executor: {0}")]
-    Body(#[from] postcard::Error),
+    Body(#[from] DeserializerError<UnexpectedEnd, Infallible>),
 }
 
 /// Serializes `message` into a frame body, without the length prefix.
 pub fn encode<T: Serialize>(message: &T) -> Result<Zeroizing<Vec<u8>>, FrameError> {
     // Compute the size first: reallocating the buffer would leave unzeroed copies of secrets
     // behind.
-    let length = postcard::experimental::serialized_size(message)?;
+    let length = postcard::serialized_size(message)?;
     if length > HOST_FRAME_BYTES_MAX {
         return Err(FrameError::TooLong(length));
     }
-    let buffer = Zeroizing::new(Vec::with_capacity(length));
-    let mut sink = PreallocatedBuffer(buffer);
-    postcard::serialize_with_flavor(message, &mut sink)?;
-    Ok(sink.0)
-}
-
-/// A postcard output that writes into a preallocated buffer.
-struct PreallocatedBuffer(Zeroizing<Vec<u8>>);
-
-impl postcard::ser_flavors::Flavor for &mut PreallocatedBuffer {
-    type Output = ();
-
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<()> {
-        Ok(())
-    }
+    let buffer = postcard::serialize_with_flavor(message, Vec::with_capacity(length))?;
+    Ok(Zeroizing::new(buffer))
 }
 
 /// Prepends the length to an encoded body in a single buffer, so that a small request fits in one
@@ -99,6 +81,8 @@ pub async fn read<R: AsyncRead + Unpin, T: DeserializeOwned>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use k3sup_rs_cluster::protocol::Request;
 
     use super::*;
@@ -110,7 +94,7 @@ mod tests {
         write(&mut near, &body).await.unwrap();
         drop(near);
         let back: Option<Request> = read(&mut far).await.unwrap();
-        assert!(matches!(back, Some(Request::Hello { protocol: 7 })));
+        assert_matches!(back, Some(Request::Hello { protocol: 7 }));
         let end: Option<Request> = read(&mut far).await.unwrap();
         assert!(end.is_none());
     }
@@ -119,12 +103,12 @@ mod tests {
     async fn a_length_beyond_the_limit_is_refused_before_anything_is_allocated() {
         let mut stream: &[u8] = &[0xff, 0xff, 0xff, 0xff, 0];
         let result = read::<_, Request>(&mut stream).await;
-        assert!(matches!(result, Err(FrameError::TooLong(0xffff_ffff))));
+        assert_matches!(result, Err(FrameError::TooLong(0xffff_ffff)));
     }
 
     #[tokio::test]
     async fn truncated_frame_is_an_error() {
         let mut stream: &[u8] = &[0, 0, 0, 9, 1];
-        assert!(matches!(read::<_, Request>(&mut stream).await, Err(FrameError::Io(_))));
+        assert_matches!(read::<_, Request>(&mut stream).await, Err(FrameError::Io(_)));
     }
 }

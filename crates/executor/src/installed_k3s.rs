@@ -9,7 +9,7 @@ use k3sup_rs_core::limits::YAML_BYTES_MAX;
 /// Returns all K3s installations on the host. `lab_root` is the root directory of a simulated lab
 /// host, or `None` on a real host. Blocks the thread.
 pub(crate) fn installed(lab_root: Option<&Path>, hostname: &str) -> Vec<K3sInstallation> {
-    let root = lab_root.map(|root| root.to_string_lossy().into_owned()).unwrap_or_default();
+    let root = lab_root.map_or_default(|root| root.to_string_lossy().into_owned());
     find(&HostFiles, root.trim_end_matches('/'), hostname)
 }
 
@@ -26,7 +26,7 @@ impl Files for HostFiles {
         }
         let mut bytes = Vec::new();
         file.take(YAML_BYTES_MAX as u64).read_to_end(&mut bytes).ok()?;
-        Some(String::from_utf8_lossy(&bytes).into_owned())
+        Some(String::from_utf8_lossy_owned(bytes))
     }
 
     fn names(&self, directory: &str) -> Vec<String> {

@@ -99,7 +99,7 @@ fn is_chroot() -> bool {
 
 /// Reads a file as text. Returns an empty string if the file is unreadable.
 fn read_or_empty(path: &str) -> String {
-    fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
+    fs::read(path).map_or_default(String::from_utf8_lossy_owned)
 }
 
 /// Returns the fields of the user's line in `/etc/passwd`.
@@ -351,8 +351,7 @@ fn local_facts(directory: &Path) -> Vec<(String, String)> {
         let is_executable =
             entry.metadata().is_ok_and(|facts| facts.permissions().mode() & 0o100 != 0);
         let text = if is_executable {
-            let output =
-                Command::new(&path).output().map(|output| output.stdout).unwrap_or_default();
+            let output = Command::new(&path).output().map_or_default(|output| output.stdout);
             String::from_utf8_lossy(&output).into_owned()
         } else {
             read_or_empty(&path.to_string_lossy())

@@ -46,7 +46,7 @@ impl Host {
     pub fn detect(sha256: Option<String>) -> Self {
         let lab_root = std::env::var_os(crate::lab::ROOT_VARIABLE).map(PathBuf::from);
         let manager = ServiceManager::detect(lab_root.as_deref());
-        let hashes = sha256.as_deref().map(files::HashCache::for_executor).unwrap_or_default();
+        let hashes = sha256.as_deref().map_or_default(files::HashCache::for_executor);
         Self { manager, lab_root, sha256, hashes, listeners: ProbeListeners::default() }
     }
 

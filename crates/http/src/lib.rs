@@ -10,7 +10,6 @@
 
 use std::error::Error;
 use std::io;
-use std::sync::Arc;
 
 use reqwest::ClientBuilder;
 use reqwest::redirect::Policy;
@@ -44,7 +43,7 @@ pub fn system_roots() -> (RootCertStore, Vec<rustls_native_certs::Error>) {
 pub fn tls_builder(
     roots: RootCertStore,
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = k3sup_rs_core::pki::tls::provider();
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     Ok(builder.with_root_certificates(roots))

@@ -128,7 +128,7 @@ impl<'a> Discovery<'a> {
     pub async fn resources(&mut self, api_version: &str) -> Result<&[Resource], ApiError> {
         if !self.versions.contains_key(api_version) {
             let list = self.client.find::<ResourceList>(&version_path(api_version)).await?;
-            let mut resources = list.map(|list| list.resources).unwrap_or_default();
+            let mut resources = list.map_or_default(|list| list.resources);
             resources.retain(|resource| !resource.name.contains('/'));
             self.versions.insert(api_version.to_owned(), resources);
         }

@@ -77,7 +77,7 @@ impl LocalTransport {
             .map_err(|_| ApiError::other(TIMED_OUT))?
             .map_err(|error| ApiError::other(format!("cannot run {k3s}: {error}")))?;
         if output.status.success() {
-            return Ok((ApiBody(String::from_utf8_lossy(&output.stdout).into_owned()), Vec::new()));
+            return Ok((ApiBody(String::from_utf8_lossy_owned(output.stdout)), Vec::new()));
         }
         Err(match String::from_utf8_lossy(&output.stderr).trim().lines().next_back() {
             Some(line) => parse_kubectl_error(line),

@@ -18,9 +18,7 @@ fn removed(metrics: &str, minor: u64) -> BTreeSet<String> {
     let describe = |line: &str| {
         let (labels, _) = line.strip_prefix(METRIC)?.split_once('}')?;
         let label = |name: &str| {
-            labels
-                .split(',')
-                .find_map(|pair| pair.strip_prefix(name)?.strip_prefix("=\"")?.strip_suffix('"'))
+            labels.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_circumfix("=\"", '"'))
         };
         let release = label("removed_release")?;
         release.strip_prefix("1.")?.parse::<u64>().ok().filter(|removal| *removal <= minor)?;

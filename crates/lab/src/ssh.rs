@@ -23,13 +23,12 @@ pub(super) async fn serve(
     client_key: PublicKey,
     root: PathBuf,
 ) {
-    let config = Arc::new(Config {
-        keys: vec![host_key],
-        auth_rejection_time_initial: Some(Duration::ZERO),
-        nodelay: true,
-        inactivity_timeout: None,
-        ..Config::default()
-    });
+    let mut config = Config::default();
+    config.keys = vec![host_key];
+    config.auth_rejection_time_initial = Some(Duration::ZERO);
+    config.nodelay = true;
+    config.inactivity_timeout = None;
+    let config = Arc::new(config);
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             // Possibly out of file descriptors, so retry shortly.

@@ -107,7 +107,7 @@ fn parse(path: &Path, text: &str) -> Result<Unit, LabError> {
     let mut section = String::new();
     for (line, content) in logical_lines(text) {
         let invalid = |reason: String| LabError::Unit { path: path.to_owned(), line, reason };
-        if let Some(name) = content.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        if let Some(name) = content.strip_circumfix('[', ']') {
             name.clone_into(&mut section);
             continue;
         }

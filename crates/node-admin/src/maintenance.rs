@@ -28,7 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for one attempt at compaction or defragmentation.
-const REWRITE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+const REWRITE_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// The number of keys that are requested for one page.
 const PAGE_KEYS: i64 = 500;

@@ -121,7 +121,7 @@ impl AnsibleConfig {
     /// Returns the configured inventories.
     pub fn inventories(&self) -> Vec<PathBuf> {
         let (config, name) = (&self.plays.config, "DEFAULT_HOST_LIST");
-        let paths = config.set_by(name).map(|_| config.list(name)).unwrap_or_default();
+        let paths = config.set_by(name).map_or_default(|_| config.list(name));
         paths.into_iter().map(PathBuf::from).collect()
     }
 

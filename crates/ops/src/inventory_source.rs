@@ -290,7 +290,7 @@ fn convert_terraform_outputs(outputs: &Map<String, Json>) -> Result<String, Fail
 /// host.
 fn hosts_of(output: &str, value: &Json) -> Option<Map<String, Json>> {
     let singular = SUFFIXES.iter().find_map(|suffix| output.strip_suffix(suffix)).unwrap_or(output);
-    let singular = singular.strip_suffix('s').unwrap_or(singular).replace('_', "-");
+    let singular = singular.trim_suffix('s').replace('_', "-");
     let hosts: Map<String, Json> = match value {
         Json::Array(items) => {
             let host = |(index, item): (usize, &Json)| {

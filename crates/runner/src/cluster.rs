@@ -508,7 +508,7 @@ impl ClusterState {
     }
 
     fn bootstrap_var(&self, name: &str) -> Json {
-        let steps = self.plan.as_ref().map(|plan| plan.steps.as_slice()).unwrap_or_default();
+        let steps = self.plan.as_ref().map_or_default(|plan| plan.steps.as_slice());
         let url = |server: &str| self.supervisor_url(server);
         // With an external datastore, all servers are equivalent.
         let is_live = |step: &&bootstrap::Step| match step.action {

@@ -96,7 +96,7 @@ fn without_metadata(value: Json) -> Json {
     match value {
         Json::Object(mut map) if map.contains_key(TYPE_KEY) => {
             let inner = map.remove("value").or_else(|| map.remove("iso8601"));
-            inner.map(without_metadata).unwrap_or_default()
+            inner.map_or_default(without_metadata)
         }
         Json::Object(map) => map.into_iter().map(|(key, it)| (key, without_metadata(it))).collect(),
         Json::Array(items) => items.into_iter().map(without_metadata).collect(),

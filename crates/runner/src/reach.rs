@@ -63,7 +63,7 @@ pub fn fleet(inventory: &Inventory, token: Secret) -> Fleet {
 fn directory(inventory: &Inventory) -> String {
     let path = Path::new(&inventory.file);
     let directory = if path.is_dir() { Some(path) } else { path.parent() };
-    let directory = directory.filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = directory.filter(|path| !path.is_empty()).unwrap_or(Path::new("."));
     directory.to_string_lossy().into_owned()
 }
 

@@ -139,6 +139,8 @@ fn parse_requirement<Header: FileHeader<Endian = Endianness>>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -166,10 +168,7 @@ mod tests {
         let own = std::fs::read("/proc/self/exe").unwrap();
         let needs = required_libc(&own).unwrap();
         if cfg!(target_env = "gnu") && !cfg!(target_feature = "crt-static") {
-            assert!(
-                matches!(needs, LibcRequirement::Glibc(version) if version > Glibc(2, 10)),
-                "{needs}"
-            );
+            assert_matches!(needs, LibcRequirement::Glibc(version) if version > Glibc(2, 10));
         }
     }
 

@@ -141,8 +141,7 @@ impl LaunchMode {
 
     /// Returns the program and arguments that start the executor at `path`.
     pub(super) fn argv(&self, path: &str, launch_token: &LaunchToken) -> Vec<String> {
-        let mut argv =
-            self.settings().map(|settings| settings.argv(launch_token)).unwrap_or_default();
+        let mut argv = self.settings().map_or_default(|settings| settings.argv(launch_token));
         let [host, marker] = COMMAND;
         argv.extend([path, host, marker, &launch_token.marker()].map(str::to_owned));
         if let Some(sha256) = &launch_token.sha256 {

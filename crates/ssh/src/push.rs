@@ -267,7 +267,7 @@ pub(super) async fn push(
     let limit = if sent.is_ok() { FINISH_TIMEOUT } else { Duration::from_secs(5) };
     let read_result =
         timeout(limit, (&mut pipe.output).take(64 * 1024).read_to_end(&mut received)).await;
-    let received = String::from_utf8_lossy(&received).into_owned();
+    let received = String::from_utf8_lossy_owned(received);
     let response =
         received.lines().find_map(|line| line.find(&mark).and_then(|offset| line.get(offset..)));
     let response = response.and_then(|line| line.strip_prefix(&mark));

@@ -24,13 +24,13 @@ use super::{ChangedAndRead, Progress, RemoteError, Session, replies};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The timeout for work on a whole store of any size: snapshots, compaction and defragmentation.
-const STORE_TIMEOUT: Duration = Duration::from_secs(1800);
+const STORE_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// The timeout for commands that do not specify one.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The timeout for a download. The executor ends a stalled one itself.
-const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// The time that an executor gets to exit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -397,7 +397,7 @@ fn batches(changes: Vec<Change>) -> Vec<Vec<Change>> {
 }
 
 fn size(value: &impl serde::Serialize) -> usize {
-    postcard::experimental::serialized_size(value).unwrap_or(usize::MAX)
+    postcard::serialized_size(value).unwrap_or(usize::MAX)
 }
 
 /// Returns whether `response` has a result for each read, or for each change up to a failure.

@@ -1,6 +1,7 @@
 //! Tests of `connection: local` and executor startup, with shell scripts standing in for the
 //! executor and sudo.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 
 use super::*;
@@ -28,14 +29,12 @@ async fn non_executor_program_gives_a_clear_error() {
     let dir = tempfile::tempdir().unwrap();
     let silent = script(&dir.path().join("silent"), "exit 3");
     let error = local(&silent, None).await.unwrap_err();
-    assert!(
-        matches!(&error, RemoteError::Executor { message, .. } if message.contains("exited immediately"))
-    );
+    assert_matches!(&error, RemoteError::Executor { message, .. } if message.contains("exited immediately"));
     let noisy = script(&dir.path().join("noisy"), "echo hello; printf '\\033[31mred' >&2; exit 1");
     let error = local(&noisy, None).await.unwrap_err();
     assert!(error.to_string().ends_with(": [31mred"), "{error}");
     let error = local(&dir.path().join("none"), None).await.unwrap_err();
-    assert!(matches!(error, RemoteError::Executor { .. }));
+    assert_matches!(error, RemoteError::Executor { .. });
 }
 
 #[tokio::test]
@@ -108,9 +107,7 @@ async fn a_wrong_password_is_given_once_only() {
     let wrong = "printf %s \"$p\" >&2; read -r one; echo 'Sorry, try again.' >&2; \
                  printf %s \"$p\" >&2; read -r two; echo \"$two\" >&2; exit 1";
     let error = run_with_sudo(wrong).await.unwrap_err();
-    assert!(
-        matches!(&error, RemoteError::Become { message, .. } if message.contains("does not accept"))
-    );
+    assert_matches!(&error, RemoteError::Become { message, .. } if message.contains("does not accept"));
 }
 
 #[tokio::test]

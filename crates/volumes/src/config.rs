@@ -201,7 +201,7 @@ impl Config {
 
     /// Returns the location of the repository, which may contain a password.
     pub(crate) fn location(&self) -> &str {
-        self.environment.get("RESTIC_REPOSITORY").map(|it| it.0.expose()).unwrap_or_default()
+        self.environment.get("RESTIC_REPOSITORY").map_or_default(|it| it.0.expose())
     }
 
     /// Returns the file with one line about the running backup or restore.
@@ -223,8 +223,7 @@ impl Config {
 
 /// Returns the directory of a repository that is not on a server.
 pub(crate) fn local_path(location: &str) -> Option<&Path> {
-    Some(Path::new(location.strip_prefix("local:").unwrap_or(location)))
-        .filter(|it| it.is_absolute())
+    Some(Path::new(location.trim_prefix("local:"))).filter(|it| it.is_absolute())
 }
 
 #[cfg(test)]

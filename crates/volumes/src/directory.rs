@@ -229,7 +229,7 @@ pub(crate) fn staged(tree: &Path, source: &Path) -> io::Result<PathBuf> {
 }
 
 fn below(root: &Path, path: &Path) -> PathBuf {
-    root.join(path.strip_prefix("/").unwrap_or(path))
+    root.join(path.trim_prefix("/"))
 }
 
 pub(crate) fn mount_tag(path: &Path) -> String {

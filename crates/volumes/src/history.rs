@@ -93,7 +93,7 @@ impl Backup {
     pub(crate) fn tags(&self) -> String {
         let Self { cluster, claim, claim_uid, volume, writer, mount, .. } = self;
         let mode = if self.has_dump { "dump" } else { "live" };
-        let order = self.order.map(|it| format!(",order={it}")).unwrap_or_default();
+        let order = self.order.map_or_default(|it| format!(",order={it}"));
         format!(
             "cluster={cluster},claim={claim},uid={claim_uid},volume={volume},writer={writer},mount={mount},mode={mode}{order}"
         )

@@ -30,7 +30,7 @@ pub async fn open(config: &Config) -> Result<()> {
         .map_err(crate::at(&config.directory))?;
     let restic = Restic { config, lock: None };
     let messages = restic.call(&["version"], QUERY_TIMEOUT).await?;
-    let version = messages.first().map(|it| text(it, "/version")).unwrap_or_default();
+    let version = messages.first().map_or_default(|it| text(it, "/version"));
     if version.split('.').map_while(|it| it.parse::<u32>().ok()).lt(VERSION_MIN) {
         return Err("restic is too old: volume backups need 0.18 or later".to_owned());
     }

@@ -24,7 +24,7 @@ const ENOENT: &str = "no such file or directory";
 pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The time limit of a command that moves data.
-pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// Receives each report of progress. An error ends restic.
 pub(crate) type Watcher<'a> = &'a dyn Fn(&str) -> Result<()>;

@@ -10,7 +10,7 @@ use crate::{Config, NodeState, Result, now_unix_s, repository, storage};
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The time after which a failed backup is tried again, and a new volume gets its first.
-const RETRY_DELAY: Duration = Duration::from_secs(900);
+const RETRY_DELAY: Duration = Duration::from_mins(15);
 
 /// The same while the API or the repository does not respond, which is usual just after a boot.
 const SHORT_RETRY_DELAY: Duration = Duration::from_secs(30);

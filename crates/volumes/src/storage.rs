@@ -133,7 +133,7 @@ impl Storage {
         };
         let has = |name| config.environment.contains_key(name);
         let implied = if location.starts_with("s3:") && !has("AWS_ACCESS_KEY_ID") {
-            Some("/root/.aws/credentials").filter(|_| !has("AWS_SHARED_CREDENTIALS_FILE"))
+            (!has("AWS_SHARED_CREDENTIALS_FILE")).then_some("/root/.aws/credentials")
         } else if location.starts_with("rclone:") && !has("RCLONE_CONFIG") {
             Some("/root/.config/rclone/rclone.conf")
         } else {
@@ -167,8 +167,7 @@ impl Storage {
         let host = host_of(location);
         let mut command = tokio::process::Command::new("ssh");
         let output = command.env("PATH", PATH).args(["-G", "--", host]).output().await;
-        let text =
-            output.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default();
+        let text = output.map_or_default(|it| String::from_utf8_lossy_owned(it.stdout));
         let values = |keys: &[&str]| -> Vec<String> {
             let lines = text.lines().filter_map(|line| line.split_once(' '));
             let words = lines.filter(|(key, _)| keys.contains(key)).flat_map(|it| it.1.split(' '));

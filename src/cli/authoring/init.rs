@@ -84,7 +84,7 @@ impl Args {
 }
 
 /// The software that an inventory installs.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 enum Software {
     #[default]
     K3s,
@@ -301,6 +301,8 @@ fn write(path: &Path, text: &str, overwrites: bool) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use clap::Parser as _;
 
     use super::*;
@@ -316,10 +318,10 @@ mod tests {
     fn the_software_is_open_until_an_option_selects_it() {
         let with = |options: &str| software(&format!("k3sup-rs init {options}"));
         assert!(with("--user ops").is_none());
-        assert!(matches!(with("--distribution k3s"), Some(Software::K3s)));
-        assert!(matches!(with("--k3s-version v1.33.5+k3s1"), Some(Software::K3s)));
-        assert!(matches!(with("--distribution embedded"), Some(Software::Store)));
-        assert!(matches!(with("--kubernetes-version v1.34.3"), Some(Software::Kubernetes)));
+        assert_matches!(with("--distribution k3s"), Some(Software::K3s));
+        assert_matches!(with("--k3s-version v1.33.5+k3s1"), Some(Software::K3s));
+        assert_matches!(with("--distribution embedded"), Some(Software::Store));
+        assert_matches!(with("--kubernetes-version v1.34.3"), Some(Software::Kubernetes));
     }
 
     #[test]

@@ -36,7 +36,7 @@ const OPTIONS: [(&[&str], &str); 4] = [
 /// Replaces the suggestions in `error` if the user's intent is known. `command` is the subcommand
 /// that was being parsed.
 pub(in crate::cli) fn with_tip(mut error: clap::Error, command: &clap::Command) -> clap::Error {
-    let word = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let word = |kind| error.get(kind).map_or_default(ToString::to_string);
     let tip = match error.kind() {
         ErrorKind::InvalidSubcommand => command_tip(&word(ContextKind::InvalidSubcommand), command),
         ErrorKind::UnknownArgument => argument_tip(&word(ContextKind::InvalidArg), command),

@@ -132,12 +132,12 @@ impl<'a> Audit<'a> {
             let is_passed = CASES.get(test).is_none_or(|passed| {
                 spellings.any(|name| passed.contains(&(subject.to_owned(), name.to_owned())))
             });
-            return is_passed.then_some(()).ok_or_else(|| format!("`{test}` does not pass it"));
+            return is_passed.ok_or_else(|| format!("`{test}` does not pass it"));
         }
         let pattern = format!(r"(?-u:\b)({})(?-u:\b)", spellings.collect::<Vec<_>>().join("|"));
         // In a Rust string, a name may follow the escape for a line break.
         let is_mentioned = Regex::new(&pattern).unwrap().is_match(&text.replace("\\n", " "));
-        is_mentioned.then_some(()).ok_or_else(|| format!("`{test}` does not mention it"))
+        is_mentioned.ok_or_else(|| format!("`{test}` does not mention it"))
     }
 
     /// Compares the lines of `subject` with what the product `accepts`: for each documented name
@@ -176,7 +176,6 @@ impl<'a> Audit<'a> {
 }
 
 /// Prints the counts per status, and fails if any audit found a problem.
-#[expect(clippy::print_stdout, reason = "the documentation quotes the counts")]
 pub(super) fn assert_complete(audits: &[Audit<'_>]) {
     for audit in audits {
         let mut counts = BTreeMap::<Status, usize>::new();

@@ -1,7 +1,6 @@
 //! The options of `ssh_config` that run commands or bind sockets, compared with OpenSSH.
 
-#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
-
+use std::assert_matches;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -104,7 +103,7 @@ async fn logins_and_the_arguments_of_commands_match_openssh() {
         let error = ours.err().unwrap();
         match failure {
             Some(part) => assert!(error.to_string().contains(part), "{case}: {error}"),
-            None => assert!(matches!(error, RemoteError::Executor { .. }), "{case}: {error}"),
+            None => assert_matches!(error, RemoteError::Executor { .. }, "{case}: {error}"),
         }
         let our_calls = take_calls();
         let mut ssh = tokio::process::Command::new("ssh");

@@ -1,8 +1,7 @@
 //! Connections to a host over a real sshd: jump hosts, host certificates, IPv6, the user's SSH
 //! configuration and dropped connections. The tests need OpenSSH, and some need root.
 
-#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
-
+use std::assert_matches;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -66,7 +65,7 @@ async fn a_jump_host_that_does_not_forward_is_named() {
     let (outer, inner) = (Sshd::start("AllowTcpForwarding no"), Sshd::start(""));
     let options = options(&outer.path("known"), HostKeyMode::AcceptNew, NO_EXECUTOR);
     let error = try_login(through(&outer, &inner), &options).await.unwrap_err();
-    assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
+    assert_matches!(error, RemoteError::Unreachable { .. });
     assert!(error.to_string().contains("through jump host 127.0.0.1"), "{error}");
 }
 
@@ -215,7 +214,7 @@ async fn a_new_session_waits_for_the_command_of_a_dropped_connection() {
     }
     cut.send(()).unwrap();
     let error = change.await.unwrap().unwrap_err();
-    assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
+    assert_matches!(error, RemoteError::Unreachable { .. });
     let mut session = reach(sshd.target(), None, &options).await.unwrap();
     let answers = session.read(vec![Read::Idle { timeout_ms: 0 }]).await.unwrap();
     assert_eq!(answers, [Ok(ReadResult::Idle(false))], "the command is still running");

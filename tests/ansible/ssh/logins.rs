@@ -1,8 +1,7 @@
 //! Checks that `k3sup-rs` can log in whenever `ssh host` can, with the same keys. Each setup in a
 //! table is tried with both programs against one real sshd.
 
-#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
-
+use std::assert_matches;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -276,7 +275,7 @@ async fn a_fips_server_with_only_nist_curves_is_supported() {
         let sshd = Sshd::start(&format!("KexAlgorithms {curve}"));
         let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, "/bin/true");
         let error = reach(sshd.target(), None, &options).await.err().unwrap();
-        assert!(matches!(error, RemoteError::Executor { .. }), "{curve}: {error:?}");
+        assert_matches!(error, RemoteError::Executor { .. }, "{curve}: {error:?}");
     }
 }
 

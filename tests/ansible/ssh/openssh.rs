@@ -1,8 +1,7 @@
 //! Comparisons with OpenSSH: `ssh` and our client verify the same host keys against the same
 //! `known_hosts` files. Also runs the executor over a real `sshd`.
 
-#![expect(clippy::unwrap_used, clippy::panic, reason = "test helpers fail by panicking")]
-
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -65,12 +64,11 @@ async fn server(
     methods: &[russh::MethodKind],
     handler: PasswordHandler,
 ) -> u16 {
-    let config = Arc::new(Config {
-        keys,
-        methods: methods.into(),
-        auth_rejection_time: Duration::ZERO,
-        ..Config::default()
-    });
+    let mut config = Config::default();
+    config.keys = keys;
+    config.methods = methods.into();
+    config.auth_rejection_time = Duration::ZERO;
+    let config = Arc::new(config);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
@@ -281,11 +279,11 @@ async fn a_password_is_tried_by_either_method_and_once() {
             ..SshTarget::new("127.0.0.1", "nobody")
         };
         let error = reach(target("guess"), &options).await.err().unwrap();
-        assert!(matches!(error, RemoteError::Authentication { .. }), "{error:?}");
+        assert_matches!(error, RemoteError::Authentication { .. });
         assert!(!format!("{error:?}").contains("guess"), "{error:?}");
         // The login succeeds, and the error comes afterwards: this server opens no channel.
         let error = reach(target("s3cret"), &options).await.err().unwrap();
-        assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
+        assert_matches!(error, RemoteError::Unreachable { .. });
         assert!(error.to_string().contains("channel"), "{error}");
     }
 }
@@ -362,8 +360,8 @@ async fn a_key_can_stay_in_the_agent() {
     agent.kill().unwrap();
     agent.wait().unwrap();
     // The login succeeds: the error is that the uploaded program is not an executor.
-    assert!(matches!(named, RemoteError::Executor { .. }), "{named:?}");
-    assert!(matches!(unnamed, RemoteError::Authentication { .. }), "{unnamed:?}");
+    assert_matches!(named, RemoteError::Executor { .. });
+    assert_matches!(unnamed, RemoteError::Authentication { .. });
 }
 
 #[tokio::test]
@@ -373,7 +371,7 @@ async fn a_server_with_weak_algorithms_only_is_refused() {
         let sshd = Sshd::start(weak);
         let options = options(sshd.dir.path(), HostKeyMode::AcceptNew);
         let error = reach(sshd.target(), &options).await.err().unwrap();
-        assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
+        assert_matches!(error, RemoteError::Unreachable { .. });
         assert!(error.to_string().contains("algorithm in common; the server offers"), "{error}");
     }
 }

@@ -1,7 +1,5 @@
 //! Privilege escalation with the real sudo and doas over a real sshd. The tests need root.
 
-#![expect(clippy::unwrap_used, clippy::panic, reason = "test helpers fail by panicking")]
-
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -1,8 +1,7 @@
 //! SSH sessions with a lab host's server on loopback: client keys, host keys, the executor upload
 //! and lost connections.
 
-#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
-
+use std::assert_matches;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -170,8 +169,8 @@ async fn the_executor_is_pushed_once_and_then_found() {
     let options = options(&known, HostKeyMode::AcceptNew);
     let (session, events) = reach(&host.target(), &options).await;
     let mut session = session.unwrap();
-    assert!(matches!(events.first(), Some(Progress::Connecting)));
-    assert!(matches!(events.last(), Some(Progress::Ready)));
+    assert_matches!(events.first(), Some(Progress::Connecting));
+    assert_matches!(events.last(), Some(Progress::Ready));
     assert!(events.iter().any(|progress| matches!(progress, Progress::Learned { .. })));
     assert!(pushed(&events));
     assert_eq!(session.round_trips(), 0);
@@ -241,7 +240,7 @@ async fn host_key_modes_are_enforced() {
     let known = host.dir.path().join("known");
     let strict = options(&known, HostKeyMode::Yes);
     let error = reach(&host.target(), &strict).await.0.err().unwrap();
-    assert!(matches!(error, RemoteError::HostKey { .. }), "{error:?}");
+    assert_matches!(error, RemoteError::HostKey { .. });
     assert!(!known.exists());
     let (session, events) = reach(&host.target(), &options(&known, HostKeyMode::Off)).await;
     assert!(session.is_ok() && !known.exists());
@@ -266,7 +265,7 @@ async fn a_key_that_is_not_accepted_is_named() {
     let options = options(&host.dir.path().join("known"), HostKeyMode::AcceptNew);
     let target = SshTarget { keys: vec![wrong.clone()], ..host.target() };
     let error = reach(&target, &options).await.0.err().unwrap();
-    assert!(matches!(error, RemoteError::Authentication { .. }), "{error:?}");
+    assert_matches!(error, RemoteError::Authentication { .. });
     assert!(error.to_string().contains(wrong.to_str().unwrap()), "{error}");
     // The right key still works after a wrong one.
     let target = SshTarget { keys: vec![wrong, host.target().keys.remove(0)], ..host.target() };
@@ -285,10 +284,7 @@ async fn an_unresponsive_host_is_reported_within_the_timeout() {
         ..SshTarget::new("127.0.0.1", "tester")
     };
     let error = reach(&target, &options).await.0.err().unwrap();
-    assert!(
-        matches!(&error, RemoteError::Unreachable { message, .. } if message.contains("handshake")),
-        "{error:?}"
-    );
+    assert_matches!(&error, RemoteError::Unreachable { message, .. } if message.contains("handshake"));
     // A closed listener still accepts while another test's child process, before its `exec`, has a copy of the socket.
     let bound = tokio::net::TcpSocket::new_v4().unwrap();
     bound.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -351,7 +347,7 @@ async fn a_disconnect_during_the_executor_upload_leaves_no_files() {
         let limit = Duration::from_secs(110);
         let reached = tokio::time::timeout(limit, reach(&target, &options)).await;
         let error = reached.expect("the disconnect was not detected").0.err().unwrap();
-        assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
+        assert_matches!(error, RemoteError::Unreachable { .. });
         assert!(error.to_string().contains("pushing"), "{error}");
         // The host detects the end of its input a moment later.
         let until = Instant::now() + Duration::from_secs(120);
@@ -391,7 +387,7 @@ async fn a_disconnect_during_a_large_write_is_detected_and_keeps_the_old_file() 
     // The limit is below the response timeout, so the error must come from the disconnect.
     let made = tokio::time::timeout(Duration::from_secs(120), session.change(vec![put])).await;
     let error = made.expect("the disconnect was not detected").unwrap_err();
-    assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
+    assert_matches!(error, RemoteError::Unreachable { .. });
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "old");
 }
 
@@ -411,7 +407,7 @@ async fn a_lost_host_stays_unreachable_for_the_session() {
     host.power_off();
     let (first, second) = slow.await.unwrap();
     let error = first.unwrap_err();
-    assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
+    assert_matches!(error, RemoteError::Unreachable { .. });
     assert_eq!(second.unwrap_err(), error);
 }
 
@@ -437,7 +433,7 @@ async fn twenty_first_contacts_at_once_write_twenty_lines() {
     }
     for contact in contacts {
         let error = contact.await.unwrap().unwrap_err();
-        assert!(matches!(error, RemoteError::Authentication { .. }), "{error:?}");
+        assert_matches!(error, RemoteError::Authentication { .. });
     }
     let text = std::fs::read_to_string(&known).unwrap();
     let mut lines: Vec<&str> = text.lines().collect();
@@ -459,7 +455,7 @@ async fn a_binary_for_another_machine_is_refused_before_it_is_pushed() {
     options.executor = Executor::from_path(other);
     let (session, events) = reach(&host.target(), &options).await;
     let error = session.err().unwrap();
-    assert!(matches!(error, RemoteError::Executor { .. }), "{error:?}");
+    assert_matches!(error, RemoteError::Executor { .. });
     assert!(error.to_string().contains("ppc64le"), "{error}");
     assert!(!pushed(&events) && host.cache().is_empty());
 }

@@ -164,7 +164,7 @@ pub(super) fn get(
 fn trusts_server(cas: &str, pair: &KeyPairPem) -> bool {
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(tls::certificates(cas).unwrap());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = k3sup_rs_core::pki::tls::provider();
     let verifier =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().unwrap();
     let chain = tls::certificates(&pair.certificate).unwrap();

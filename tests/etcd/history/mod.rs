@@ -5,6 +5,7 @@
 
 mod random;
 
+use std::assert_matches;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -118,7 +119,7 @@ impl Pair {
     /// Compares the hashes of both stores.
     async fn hash(&self, number: usize, revision: i64) {
         let answer = self.ask(number, &Op::Hash(pb::HashKvRequest { revision })).await;
-        assert!(matches!(answer, Answer::Hash(_)), "{answer:?}");
+        assert_matches!(answer, Answer::Hash(_));
     }
 }
 

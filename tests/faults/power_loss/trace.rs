@@ -138,7 +138,7 @@ fn bytes(text: &str) -> Vec<u8> {
         u8::try_from(digit(pair[0]) * 16 + digit(pair[1])).unwrap()
     };
     let inner = text.trim_matches(['"', '<', '>']);
-    inner.as_bytes().chunks_exact(4).map(|escape| digits(&escape[2..])).collect()
+    inner.as_bytes().as_chunks::<4>().0.iter().map(|escape| digits(&escape[2..])).collect()
 }
 
 fn text(quoted: &str) -> String {

@@ -127,7 +127,7 @@ impl Cluster {
     pub fn kubectl(&self, line: &str) -> String {
         let output = self.try_kubectl(line);
         assert!(output.status.success(), "kubectl {line}: {}", shown(&output));
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        String::from_utf8_lossy_owned(output.stdout)
     }
 
     /// Waits until kubectl prints `expected`.

@@ -77,7 +77,7 @@ impl Testbed {
             "busybox nslookup -type=a {service}.default.svc.cluster.local {DNS} | grep -wF {address}"
         );
         let error = || format!("DNS does not resolve the Service {service} for {host}");
-        self.succeeds(host, &lookup).then_some(()).ok_or_else(error)
+        self.succeeds(host, &lookup).ok_or_else(error)
     }
 
     /// Asserts that the Secret and the volume are unchanged, and that DNS learns of a new Service.

@@ -1,5 +1,6 @@
 //! The parameters of a run. `cargo xtask chaos` passes its options as `K3SUP_CHAOS_*` variables.
 
+use std::assert_matches;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -55,7 +56,7 @@ impl Settings {
         let duration = variable("HOURS").map(|hours: f64| Duration::from_secs_f64(hours * 3600.0));
         let steps = if duration.is_some() { usize::MAX } else { defaults.steps };
         let servers = variable("SERVERS").unwrap_or(defaults.servers);
-        assert!(matches!(servers, 1 | 3), "the number of servers must be 1 or 3");
+        assert_matches!(servers, 1 | 3, "the number of servers must be 1 or 3");
         Self {
             servers,
             seed: variable("SEED").unwrap_or_else(|| rand::random::<u32>().into()),

@@ -120,7 +120,7 @@ impl Step {
         }
         if let Some(is_gone) = fault.is_gone {
             let error = || format!("the advice does not repair {}", fault.name);
-            testbed.eventually(|testbed| is_gone(testbed, host).then_some(()).ok_or_else(error));
+            testbed.eventually(|testbed| is_gone(testbed, host).ok_or_else(error));
         }
         unfinished
     }

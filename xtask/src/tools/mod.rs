@@ -16,7 +16,7 @@ pub(crate) mod vm_image;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use xshell::{Shell, cmd};
 
 pub(crate) use self::cargo::{cargo_deb, cargo_deny, cargo_nextest};
@@ -187,7 +187,7 @@ fn etcd_client_libraries(sh: &Shell) -> Result<PathBuf> {
     let current = ["etcd-sdk-python==0.0.7", "protobuf==7.36.2", GRPCIO, "etcd3gw==2.7.0"];
     python::venv(sh, &dir.join("python"), &current)?;
 
-    apt::provide(sh, &[("node", "nodejs"), ("npm", "npm")])?;
+    require_node(sh)?;
     let manifest = sh.read_file(dir.join("node/node_modules/etcd3/package.json"));
     if !jzon::parse(&manifest.unwrap_or_default()).is_ok_and(|json| json["version"] == NODE_ETCD3) {
         cmd!(sh, "npm install --prefix {dir}/node --silent --no-audit --no-fund --ignore-scripts")
@@ -195,6 +195,16 @@ fn etcd_client_libraries(sh: &Shell) -> Result<PathBuf> {
             .run_to_stderr()?;
     }
     Ok(dir)
+}
+
+/// Debian's package of Node.js is too old, so the user installs it.
+fn require_node(sh: &Shell) -> Result<()> {
+    const OLDEST: u32 = 26;
+
+    let major = cmd!(sh, "node --print parseInt(process.versions.node)").read();
+    let is_current = major.is_ok_and(|major| major.parse().is_ok_and(|it: u32| it >= OLDEST));
+    ensure!(is_current, "the tests of etcd's clients need Node.js {OLDEST} or later in PATH");
+    Ok(())
 }
 
 /// Installs PostgreSQL's server and clients.

@@ -97,6 +97,6 @@ impl Config {
 
 /// Removes one pair of quotes around `text`.
 pub(super) fn unquote(text: &str) -> &str {
-    let inner = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
+    let inner = |quote| text.strip_circumfix(quote, quote);
     ['"', '\''].into_iter().find_map(inner).unwrap_or(text)
 }

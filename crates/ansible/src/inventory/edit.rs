@@ -66,6 +66,7 @@ impl Inventory {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::collections::BTreeMap;
 
     use super::*;
@@ -82,7 +83,7 @@ mod tests {
         assert_eq!((mentions[0].line, mentions[0].text.as_str()), (6, "server2:"));
         let moved = inventory.clone().moved("server2", "10.0.0.9").unwrap();
         let host = moved.host("server2").unwrap();
-        assert!(matches!(host.connection(), Connection::Ssh(ssh) if ssh.address == "10.0.0.9"));
+        assert_matches!(host.connection(), Connection::Ssh(ssh) if ssh.address == "10.0.0.9");
         let less = inventory.without("server2");
         assert!(less.host("server2").is_none());
         assert_eq!(less.groups["servers"], ["server1"]);

@@ -197,7 +197,7 @@ impl PythonLiteralParser<'_> {
 
 /// Parses a Python number. Digits with a leading zero are not a number: `0644` is a string.
 fn number(word: &str) -> Option<Value> {
-    let unsigned = word.strip_prefix(['-', '+']).unwrap_or(word);
+    let unsigned = word.trim_prefix(['-', '+']);
     let has_valid_underscores =
         !unsigned.starts_with('_') && !unsigned.ends_with('_') && !unsigned.contains("__");
     if !has_valid_underscores || !unsigned.starts_with(|c: char| c.is_ascii_digit() || c == '.') {

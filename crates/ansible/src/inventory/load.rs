@@ -125,7 +125,7 @@ impl Inventory {
             } else {
                 loader.load_inventory_path(path, 0, &mut sources.inventory);
                 let directory = if path.is_dir() { Some(path) } else { path.parent() };
-                let directory = directory.map(Path::to_owned).unwrap_or_default();
+                let directory = directory.map_or_default(Path::to_owned);
                 if !directories.contains(&directory) {
                     directories.push(directory);
                 }
@@ -141,8 +141,7 @@ impl Inventory {
             sources.beside_inventory.push(loader.load_vars_directories(directory, &names));
         }
         let canonicalize = |path: &Path| {
-            std::fs::canonicalize(if path.as_os_str().is_empty() { Path::new(".") } else { path })
-                .ok()
+            std::fs::canonicalize(if path.is_empty() { Path::new(".") } else { path }).ok()
         };
         let known: Vec<_> = directories.iter().map(|directory| canonicalize(directory)).collect();
         if let Some(directory) =

@@ -129,7 +129,7 @@ impl InventoryOrigin {
         // Only the variables of `all` are kept, so that the other hosts are not resolved again. The
         // emptied files still tell which of those variables were encrypted.
         let mut tree = GroupTree::read(&self.sources.inventory);
-        let shared = tree.groups.remove(ALL).map(|group| group.vars).unwrap_or_default();
+        let shared = tree.groups.remove(ALL).map_or_default(|group| group.vars);
         let emptied = |file: &InventoryDocument| InventoryDocument {
             secret: file.secret,
             ..InventoryDocument::new(&file.name, Document::from_root(mapping([])))

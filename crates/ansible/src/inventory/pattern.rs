@@ -12,7 +12,7 @@ use super::model::Inventory;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
     /// A part matches no host or group.
-    #[error("no host or group matches `{part}`{}", near.as_ref().map(|near| format!("; did you mean `{near}`?")).unwrap_or_default())]
+    #[error("no host or group matches `{part}`{}", near.as_ref().map_or_default(|near| format!("; did you mean `{near}`?")))]
     NoMatch {
         /// The part of the pattern.
         part: String,

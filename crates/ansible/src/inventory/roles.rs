@@ -32,7 +32,7 @@ fn likely_role(group: &str) -> Option<Role> {
     let significant: String =
         words.iter().copied().filter(|word| !QUALIFIERS.contains(word)).collect();
     let word = if significant.is_empty() { *words.last()? } else { &significant };
-    let word = word.strip_suffix('s').unwrap_or(word);
+    let word = word.trim_suffix('s');
     // A short word is too close to unrelated ones, as `db` is to `lb`.
     let is_like = |synonyms: &[&str]| {
         synonyms.contains(&word)

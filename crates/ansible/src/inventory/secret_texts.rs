@@ -48,7 +48,7 @@ fn values(text: &str) -> Option<BTreeSet<String>> {
             document.filter(|_| errors.iter().all(yaml::SourceDiagnostic::is_duplicate_key))?;
         Some(document.root().to_json()).filter(Json::is_object)
     };
-    let parts = text.split_inclusive("\n---\n").map(|it| it.strip_suffix("---\n").unwrap_or(it));
+    let parts = text.split_inclusive("\n---\n").map(|it| it.trim_suffix("---\n"));
     let roots: Vec<Json> = match mapping(text) {
         Some(root) => vec![root],
         None => parts.map(mapping).collect::<Option<_>>()?,

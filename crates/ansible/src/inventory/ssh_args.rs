@@ -38,7 +38,7 @@ pub(super) fn read(text: &str, args: &mut SshArgs) -> Result<(), String> {
                 let index = index.ok_or_else(|| format!("`-o {text}` has no value"))?;
                 let (keyword, rest) = text.split_at(index);
                 let rest = rest.trim_start();
-                let rest = rest.strip_prefix('=').unwrap_or(rest);
+                let rest = rest.trim_prefix('=');
                 (keyword.to_ascii_lowercase(), rest.trim().to_owned())
             }
             "-J" => ("proxyjump".to_owned(), value()?),

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::time::Duration;
 
 use k3sup_rs_cluster::layout::{Distribution, Role};
@@ -530,7 +531,7 @@ fn the_aliases_of_connection_variables_have_ansibles_precedence() {
     assert_eq!(host.r#become.user, "second");
     assert_eq!(host.r#become.password.as_ref().unwrap().expose(), "second");
     let two = inventory.host("two").unwrap().connection();
-    assert!(matches!(two, Connection::Ssh(ssh) if ssh.user.as_deref() == Some("first")));
+    assert_matches!(two, Connection::Ssh(ssh) if ssh.user.as_deref() == Some("first"));
 }
 
 #[test]

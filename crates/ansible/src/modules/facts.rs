@@ -227,7 +227,7 @@ fn v4(address: Ipv4Addr, prefix: u8, broadcast: Option<IpAddr>) -> Json {
         "netmask": Ipv4Addr::from(mask),
         "network": Ipv4Addr::from(u32::from(address) & mask),
         "prefix": prefix.to_string(),
-        "broadcast": broadcast.filter(|it| *it != address).map(|it| it.to_string()).unwrap_or_default(),
+        "broadcast": broadcast.filter(|it| *it != address).map_or_default(|it| it.to_string()),
     })
 }
 

@@ -156,7 +156,7 @@ pub(super) fn outline(plan: &ModulePlan) -> String {
             path, content: FileContent::Bytes(bytes), mode, owner, backup, ..
         } => format!(
             "write {path} {mode:o}{}{}: {}",
-            owner.as_ref().map(|owner| format!(" {owner}")).unwrap_or_default(),
+            owner.as_ref().map_or_default(|owner| format!(" {owner}")),
             if *backup { " with backup" } else { "" },
             String::from_utf8_lossy(bytes)
         ),

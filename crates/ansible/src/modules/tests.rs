@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use k3sup_rs_cluster::protocol::{
     Change, FileContent, PackageAction, PackageFacts, PathFacts, PathKind, Read, ReadResult,
     ServiceAction, ServiceFacts,
@@ -115,10 +117,10 @@ fn a_file_is_written_only_when_its_hash_differs() {
     let same = plan_with("copy", &args, answer(Some(file_facts(SHA256_ABC, 0o644)))).unwrap();
     assert!(same.changes.is_empty() && same.reasons.is_empty());
     let mode = plan_with("copy", &args, answer(Some(file_facts(SHA256_ABC, 0o600)))).unwrap();
-    assert!(matches!(mode.changes[..], [Change::SetAttributes { mode: Some(0o644), .. }]));
+    assert_matches!(mode.changes[..], [Change::SetAttributes { mode: Some(0o644), .. }]);
     assert_eq!(mode.reasons, ["/etc/x: mode is 0600, should be 0644"]);
     let other = plan_with("copy", &args, answer(Some(file_facts("00", 0o644)))).unwrap();
-    assert!(matches!(other.changes[..], [Change::PutFile { mode: 0o644, .. }]));
+    assert_matches!(other.changes[..], [Change::PutFile { mode: 0o644, .. }]);
     assert!(other.diffs[0].unified().contains("-abd"), "{}", other.diffs[0].unified());
     let absent = plan_with("copy", &args, answer(None)).unwrap();
     assert_eq!(absent.reasons, ["/etc/x does not exist"]);
@@ -131,10 +133,10 @@ fn a_secret_is_neither_shown_nor_put_where_others_can_read_it() {
     args.secrets.insert("content".to_owned());
     let answer = |_: &Read| ReadResult::Path(Some(file_facts("00", 0o600)));
     let plan = plan_with("copy", &args, answer).unwrap();
-    assert!(matches!(
+    assert_matches!(
         plan.changes[..],
         [Change::PutFile { content: FileContent::Secret(_), mode: 0o600, .. }]
-    ));
+    );
     let shown = format!("{:?} {:?} {}", plan.changes, plan.diffs, plan.diffs[0].unified());
     assert!(!shown.contains("hunter2") && shown.contains("********"), "{shown}");
     args.args.insert("mode".to_owned(), "0644".into());
@@ -203,9 +205,7 @@ fn permission_bits_that_yaml_would_misread_are_refused() {
         let made = plan_with("file", &args, |_| ReadResult::Path(None)).map(|plan| plan.changes);
         match (bits, made) {
             (Some(bits), Ok(changes)) => {
-                assert!(
-                    matches!(changes[..], [Change::MakeDirectory { mode, .. }] if mode == bits)
-                );
+                assert_matches!(changes[..], [Change::MakeDirectory { mode, .. }] if mode == bits);
             }
             (None, Err(why)) => assert!(why.contains("in quotes"), "{why}"),
             (bits, made) => panic!("{bits:?} {made:?}"),
@@ -248,10 +248,8 @@ fn a_service_is_acted_on_only_as_far_as_its_state_differs() {
 fn a_command_with_creates_runs_once() {
     let args = input(json!({ "cmd": "touch '/a b'", "creates": "/a*" }));
     let plan = plan_with("command", &args, |_| ReadResult::Names(Some(Vec::new()))).unwrap();
-    assert!(
-        matches!(&plan.changes[..], [Change::Run(spec)] if spec.argv == ["touch", "/a b"]),
-        "{plan:?}"
-    );
+    assert_matches!(&plan.changes[..], [Change::Run(spec)] if spec.argv == ["touch", "/a b"],
+        "{plan:?}");
     let there = |_: &Read| ReadResult::Names(Some(vec!["/a b".into()]));
     assert!(plan_with("command", &args, there).unwrap().changes.is_empty());
 }
@@ -272,17 +270,13 @@ fn only_packages_that_are_missing_are_installed() {
     );
     let plan = plan_with("package", &args, answer(Some("apt"), &["curl"])).unwrap();
     assert_eq!(plan.reasons, ["haproxy is not installed"]);
-    assert!(
-        matches!(&plan.changes[..], [Change::Packages { names, action: PackageAction::Install, .. }] if names == &["haproxy"])
-    );
+    assert_matches!(&plan.changes[..], [Change::Packages { names, action: PackageAction::Install, .. }] if names == &["haproxy"]);
     let error = plan_with("package", &args, answer(None, &[])).unwrap_err();
     assert!(error.contains("haproxy, curl") && error.contains("apk"), "{error}");
     assert!(plan_with("package", &args, answer(None, &["haproxy", "curl"])).is_ok());
     let gone = input(json!({ "name": "haproxy, curl", "state": "absent" }));
     let plan = plan_with("package", &gone, answer(Some("apk"), &["curl"])).unwrap();
-    assert!(
-        matches!(&plan.changes[..], [Change::Packages { names, action: PackageAction::Remove, .. }] if names == &["curl"])
-    );
+    assert_matches!(&plan.changes[..], [Change::Packages { names, action: PackageAction::Remove, .. }] if names == &["curl"]);
 }
 
 #[test]
@@ -291,9 +285,7 @@ fn validate_command_is_split_into_arguments() {
     let args =
         |validate: &str| input(json!({ "dest": "/etc/x", "content": "abc", "validate": validate }));
     let plan = plan_with("copy", &args("check -c '%s'"), answer).unwrap();
-    assert!(
-        matches!(&plan.changes[..], [Change::PutFile { validate, .. }] if validate == &["check", "-c", "%s"])
-    );
+    assert_matches!(&plan.changes[..], [Change::PutFile { validate, .. }] if validate == &["check", "-c", "%s"]);
     let error = plan_with("copy", &args("check"), answer).unwrap_err();
     assert!(error.contains("%s"), "{error}");
 }
@@ -324,9 +316,7 @@ fn a_member_is_waited_for_until_it_votes_and_removed_only_if_listed() {
     assert!(plan_with("member", &voter, view(member1.clone())).unwrap().wait.is_none());
     let absent = node_input(json!({ "state": "absent", "ids": ["1", "9"] }));
     let plan = plan_with("member", &absent, view(member1)).unwrap();
-    assert!(
-        matches!(&plan.changes[..], [Change::RemoveMember { member_id, .. }] if member_id == "1")
-    );
+    assert_matches!(&plan.changes[..], [Change::RemoveMember { member_id, .. }] if member_id == "1");
 }
 
 #[test]

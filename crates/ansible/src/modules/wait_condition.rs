@@ -126,7 +126,7 @@ impl WaitCondition {
             (Self::Matches { pattern }, ReadResult::File(text)) => {
                 let text = String::from_utf8_lossy(text.as_deref().unwrap_or_default());
                 let is_match = compile_multiline(pattern)?.matches(&text)?;
-                is_match.then_some(()).ok_or_else(|| "the pattern does not match".to_owned())
+                is_match.ok_or_else(|| "the pattern does not match".to_owned())
             }
             (Self::Drained { port, except }, ReadResult::File(_) | ReadResult::Output(_)) => {
                 match count_connections(&text_of(observed), *port, except) {
@@ -137,7 +137,7 @@ impl WaitCondition {
             (Self::Rebooted { boot }, ReadResult::File(_) | ReadResult::Output(_)) => {
                 let current = text_of(observed);
                 let is_new = !current.is_empty() && current != *boot;
-                is_new.then_some(()).ok_or_else(|| "the host has not rebooted yet".to_owned())
+                is_new.ok_or_else(|| "the host has not rebooted yet".to_owned())
             }
             (Self::Succeeds, ReadResult::Output(output)) if output.status == 0 => Ok(()),
             (Self::Succeeds, ReadResult::Output(output)) => {

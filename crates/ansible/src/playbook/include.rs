@@ -283,7 +283,7 @@ fn find_file(
 }
 
 fn string_arg(args: &Map<String, Json>, key: &str) -> String {
-    args.get(key).filter(|value| !value.is_null()).map(plain_text).unwrap_or_default()
+    args.get(key).filter(|value| !value.is_null()).map_or_default(plain_text)
 }
 
 /// Converts `value` to a YAML node positioned at `mark`.

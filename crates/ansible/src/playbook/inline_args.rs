@@ -120,8 +120,7 @@ fn split(text: &str) -> Result<Vec<Range<usize>>, &'static str> {
 
 /// Removes the quotes around `text`.
 fn unquoted(text: &str) -> String {
-    let inner =
-        ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));
+    let inner = ['"', '\''].into_iter().find_map(|quote| text.strip_circumfix(quote, quote));
     inner.unwrap_or(text).to_owned()
 }
 

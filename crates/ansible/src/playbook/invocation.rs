@@ -116,7 +116,7 @@ impl TaskParser<'_> {
 
     /// Returns the project's own module if it has the name of the built-in one that is invoked.
     fn custom_replacement(&mut self, invocation: &ModuleInvocation) -> Option<&'static ModuleSpec> {
-        let name = invocation.name.strip_prefix("ansible.legacy.").unwrap_or(&invocation.name);
+        let name = invocation.name.trim_prefix("ansible.legacy.");
         if name.contains('.') || !self.source.has_custom_module(name) {
             return None;
         }

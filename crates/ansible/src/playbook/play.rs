@@ -86,7 +86,7 @@ fn parse_play(parser: &mut TaskParser<'_>, node: &Node) -> Play {
 /// the keys.
 fn parse_task_lists(parser: &mut TaskParser<'_>, play: &mut Play, node: &Node) {
     let items = |parser: &mut TaskParser<'_>, key: &str| {
-        node.get(key).map(|value| parser.items(value, key)).unwrap_or_default()
+        node.get(key).map_or_default(|value| parser.items(value, key))
     };
     let roles = node.get("roles").map(|value| parser.diagnostics.seq(value, "`roles`"));
     parser.add_plugins_of_roles(roles.unwrap_or_default());

@@ -283,7 +283,7 @@ impl TaskParser<'_> {
         let spec = spec.as_object().filter(|spec| !spec.is_empty())?;
         let options = spec.get("options").cloned().unwrap_or_else(|| json!({}));
         let description = spec.get("short_description").and_then(Json::as_str);
-        let description = description.map(|text| format!(" - {text}")).unwrap_or_default();
+        let description = description.map_or_default(|text| format!(" - {text}"));
         let name = format!("Validating arguments against arg spec '{entry}'{description}");
         let module = crate::modules::find("validate_argument_spec")?;
         let path = absolute(&role.path);

@@ -266,7 +266,7 @@ fn syntax_diagnostic(
     error: &TemplateError,
 ) -> SourceDiagnostic {
     let line = error.line.filter(|_| text.trim_end().contains('\n'));
-    let line = line.map(|line| format!(" (line {line} of the text)")).unwrap_or_default();
+    let line = line.map_or_default(|line| format!(" (line {line} of the text)"));
     mark.finding(format!("bad {description}: {error}{line}"))
 }
 

@@ -41,7 +41,7 @@ fn mask_result(scope: &TemplateScope, text: &str, value: &Value) {
 
 /// Returns whether `text` only names another variable, as `{{ inventory_hostname }}` does.
 fn is_alias(text: &str) -> bool {
-    let name = text.trim().strip_prefix("{{").and_then(|it| it.strip_suffix("}}"));
+    let name = text.trim().strip_circumfix("{{", "}}");
     name.is_some_and(|it| it.trim().chars().all(|it| it.is_alphanumeric() || "_.".contains(it)))
 }
 

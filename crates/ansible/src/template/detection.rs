@@ -149,7 +149,7 @@ fn is_go_action(body: &str) -> bool {
 }
 
 fn is_constant(body: &str) -> bool {
-    let string = body.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    let string = body.strip_circumfix('"', '"');
     body.bytes().all(|byte| byte.is_ascii_digit())
         || string.is_some_and(|string| !string.contains(['"', '{', '}', '#', '%']))
 }

@@ -85,7 +85,7 @@ impl Cause {
         }
         let detail = error.detail().unwrap_or_default();
         let plugin = |kind, prefix: &str| {
-            let name = detail.strip_prefix(prefix)?.strip_suffix(" is unknown")?;
+            let name = detail.strip_circumfix(prefix, " is unknown")?;
             Some(Self::UnknownPlugin(kind, name.to_owned()))
         };
         let before = detail.rsplit_once("` is undefined").filter(|_| !secret);

@@ -154,10 +154,10 @@ pub(super) fn evaluate_single_expression(
     scope: &TemplateScope,
     text: &str,
 ) -> Option<Result<Value, RenderError>> {
-    let text = text.strip_suffix('\n').unwrap_or(text);
-    let inner = text.strip_prefix("{{")?.strip_suffix("}}")?;
-    let inner = inner.strip_prefix('-').unwrap_or(inner);
-    match evaluate_expression(scope, inner.strip_suffix('-').unwrap_or(inner).trim()) {
+    let text = text.trim_suffix('\n');
+    let inner = text.strip_circumfix("{{", "}}")?;
+    let inner = inner.trim_prefix('-');
+    match evaluate_expression(scope, inner.trim_suffix('-').trim()) {
         // `{{ a }} > {{ b }}` also starts and ends like a single expression.
         Err(error) if error.kind == ErrorKind::Syntax && scope.state.failure().is_none() => None,
         result => Some(result),
@@ -290,8 +290,7 @@ fn render_value(scope: &TemplateScope, text: &str) -> Result<Value, RenderError>
     let rendered = restore_trailing_newlines(text, rendered?);
     if let [value] = printed.as_slice()
         && !matches!(value.kind(), ValueKind::String | ValueKind::None | ValueKind::Undefined)
-        && printed_text(value)
-            .is_ok_and(|text| text == rendered.strip_suffix('\n').unwrap_or(&rendered))
+        && printed_text(value).is_ok_and(|text| text == rendered.trim_suffix('\n'))
     {
         return plain_value(scope, value);
     }

@@ -89,7 +89,7 @@ impl Overrides {
                 syntax_error(format!("expected `name: value` in `{HEADER}`, found `{pair}`"))
             })?;
             let (name, literal) = (name.trim(), literal.trim());
-            let unquote = |quote| literal.strip_prefix(quote)?.strip_suffix(quote);
+            let unquote = |quote| literal.strip_circumfix(quote, quote);
             let value = unquote('"').or_else(|| unquote('\'')).unwrap_or(literal);
             let prefix = || (literal != "None").then(|| value.to_owned());
             match name {

@@ -143,5 +143,5 @@ fn push_escaped(source: &mut String, text: &str) {
 fn is_scalar_literal(text: &str) -> bool {
     let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     matches!(text, "" | "true" | "True" | "false" | "False")
-        || text.strip_prefix('-').unwrap_or(text).splitn(2, '.').all(is_digits)
+        || text.trim_prefix('-').splitn(2, '.').all(is_digits)
 }

@@ -60,11 +60,9 @@ fn rewrite_macro(
     let parameters = parameters(tokens, start + 3, close)?;
     let is_parameter = |name: &str| parameters.iter().any(|(parameter, _)| *parameter == name);
     let mentions = |tokens: &[SpannedToken<'_>], is_wanted: &dyn Fn(&str) -> bool| {
-        tokens.windows(2).any(|pair| match pair {
-            [before, SpannedToken { token: Token::Ident(name), .. }] => {
-                !matches!(before.token, Token::Dot) && is_wanted(name)
-            }
-            _ => false,
+        tokens.array_windows().any(|[before, next]| {
+            !matches!(before.token, Token::Dot)
+                && matches!(next.token, Token::Ident(name) if is_wanted(name))
         })
     };
     let (mut edits, mut prologue) = (Vec::new(), Vec::new());

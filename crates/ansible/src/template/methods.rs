@@ -75,12 +75,8 @@ fn call_string_method(text: &str, method: &str, args: &mut FilterArgs) -> Result
             items.iter().try_for_each(|item| string_of(item).map(drop))?;
             Value::from(join_texts(text, &items)?)
         }
-        "removeprefix" => {
-            Value::from(text.strip_prefix(&args.required_text("prefix")?).unwrap_or(text))
-        }
-        "removesuffix" => {
-            Value::from(text.strip_suffix(&args.required_text("suffix")?).unwrap_or(text))
-        }
+        "removeprefix" => Value::from(text.trim_prefix(&args.required_text("prefix")?)),
+        "removesuffix" => Value::from(text.trim_suffix(&args.required_text("suffix")?)),
         "swapcase" => Value::from(change_case(text, |_, letter| !letter.is_uppercase())),
         "title" => Value::from(title(text)),
         "istitle" => Value::from(text.chars().any(is_cased) && title(text) == text),

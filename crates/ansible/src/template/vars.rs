@@ -148,7 +148,7 @@ impl Vars {
     /// Returns the names that `hostvars` lists: those of the inventory in its order, followed by
     /// any other host except the implicit `localhost`.
     pub(super) fn host_names(&self) -> Vec<&str> {
-        let mut names = self.others.as_ref().map(|others| others.names()).unwrap_or_default();
+        let mut names = self.others.as_ref().map_or_default(|others| others.names());
         let mut seen: BTreeSet<&str> = names.iter().copied().collect();
         seen.extend(self.others.is_some().then_some("localhost"));
         let prebuilt = self.hosts.iter().flat_map(|hosts| hosts.keys()).map(|name| &**name);

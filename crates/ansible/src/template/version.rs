@@ -82,7 +82,7 @@ fn compare_loose(left: &str, right: &str) -> Result<Ordering, String> {
 fn parse_loose(text: &str) -> Vec<VersionPart<'_>> {
     let class = |byte: &u8| (byte.is_ascii_digit(), byte.is_ascii_lowercase());
     let text = text.trim();
-    let text = text.strip_prefix(['v', 'V']).unwrap_or(text);
+    let text = text.trim_prefix(['v', 'V']);
     text.split('.')
         .flat_map(|word| word.as_bytes().chunk_by(move |a, b| class(a) == class(b)))
         .filter_map(|run| std::str::from_utf8(run).ok())
@@ -124,7 +124,7 @@ fn compare_semantic(left: &str, right: &str) -> Ordering {
 
 fn parse_semantic(text: &str) -> (Vec<VersionPart<'_>>, Option<&str>) {
     let text = text.trim();
-    let text = text.strip_prefix(['v', 'V']).unwrap_or(text);
+    let text = text.trim_prefix(['v', 'V']);
     let release = text.split('+').next().unwrap_or(text);
     match release.split_once('-') {
         Some((core, pre)) => (parts(core), Some(pre)),
@@ -150,7 +150,7 @@ fn compare_python<'a>(left: &'a str, right: &'a str) -> Ordering {
 /// Parses a PEP 440 version into its epoch, its release, and the kind and number of each suffix.
 fn parse_pep440(text: &str) -> (u128, Vec<u128>, Vec<(i8, u128)>) {
     let text = text.trim().to_ascii_lowercase();
-    let text = text.strip_prefix('v').unwrap_or(&text);
+    let text = text.trim_prefix('v');
     let text = text.split('+').next().unwrap_or(text);
     let (epoch, text) = text.split_once('!').unwrap_or(("0", text));
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());

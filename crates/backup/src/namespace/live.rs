@@ -81,7 +81,7 @@ pub async fn observe(
     for candidate in &selection.candidates {
         let name = ObjectName::of(&candidate.object);
         kinds.insert((name.api_version, name.kind), definition_name(&candidate.source));
-        let required = pod_spec(&candidate.object).map(required_objects).unwrap_or_default();
+        let required = pod_spec(&candidate.object).map_or_default(required_objects);
         kinds.extend(required.into_iter().map(|(kind, _)| (core_kind(kind), None)));
         let policy = candidate.dependent.as_ref().and_then(|it| it.policy.as_ref());
         kinds.extend(policy.map(|it| (core_kind(&it.kind), None)));

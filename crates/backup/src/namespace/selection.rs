@@ -175,7 +175,7 @@ impl Selection {
         let definitions: BTreeSet<_> =
             self.candidates.iter().filter_map(|it| definition_name(&it.source)).collect();
         for source in contents.objects() {
-            let decode = || contents.decode(source).map(|it| it.json).unwrap_or_default();
+            let decode = || contents.decode(source).map_or_default(|it| it.json);
             if source.kind.is("PersistentVolume") {
                 let claim = decode().pointer("/spec/claimRef").cloned();
                 self.claimed_volumes.extend(claim.map(|claim| (source.clone(), claim)));
@@ -307,7 +307,7 @@ fn reason_to_leave_out(
         return takes_snapshot
             .then_some("would take a new snapshot of the volume under the old name");
     }
-    let controller = dependents::controller(object).map(ObjectName::of).unwrap_or_default();
+    let controller = dependents::controller(object).map_or_default(ObjectName::of);
     let is_recreated = match source.kind.name.as_str() {
         "Pod" if controller.group().contains('.') => {
             return Some("left to the operator that owns it");

@@ -33,9 +33,7 @@ pub(super) fn add_notes(steps: &mut [Step], live: &LiveState, scope: &Scope) {
             ));
         }
         let spec = pod_spec(&step.body).filter(|_| is_partial && step.writes_object());
-        for (kind, name) in
-            spec.map(required_objects).unwrap_or_default().into_iter().filter(is_missing)
-        {
+        for (kind, name) in spec.map_or_default(required_objects).into_iter().filter(is_missing) {
             step.notes.push(format!(
                 "cannot start its pods without {kind}/{name}, which this restore leaves out"
             ));
@@ -49,7 +47,7 @@ fn readers(steps: &[Step]) -> BTreeMap<(String, String), Vec<String>> {
     for step in steps {
         let kinds = ["DaemonSet", "Deployment", "StatefulSet"];
         let Some(own_kind) = kinds.into_iter().find(|it| step.object.kind.is(it)) else { continue };
-        for (kind, name) in pod_spec(&step.body).map(required_objects).unwrap_or_default() {
+        for (kind, name) in pod_spec(&step.body).map_or_default(required_objects) {
             let workload = format!("{}/{}", own_kind.to_lowercase(), step.object.name);
             readers.entry((kind.to_owned(), name.to_owned())).or_default().push(workload);
         }

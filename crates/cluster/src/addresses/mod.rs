@@ -55,7 +55,7 @@ pub struct InstalledNode {
 impl InstalledNode {
     /// Reads a configuration file. An invalid one has no settings.
     pub fn parse(file: &str, text: &str) -> Self {
-        let settings = yaml::parse(file, text).map(|it| it.root().to_json()).unwrap_or_default();
+        let settings = yaml::parse(file, text).map_or_default(|it| it.root().to_json());
         let text = |pointer| settings.pointer(pointer)?.as_str();
         Self {
             file: file.to_owned(),

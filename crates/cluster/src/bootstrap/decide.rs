@@ -169,7 +169,7 @@ fn plan_new_cluster(
 fn check_removed_from_other_cluster(servers: &[Observation]) -> Option<SafetyFinding> {
     let removed = |server: &&Observation| server.disk.as_ref().is_some_and(|disk| disk.removed);
     let server = servers.iter().find(removed)?;
-    let cluster = server.disk.as_ref().map(|disk| disk.cluster_id.as_str()).unwrap_or_default();
+    let cluster = server.disk.as_ref().map_or_default(|disk| disk.cluster_id.as_str());
     let message = format!(
         "{} was removed from cluster {cluster}, to which no server in the inventory belongs",
         server.name
@@ -248,7 +248,7 @@ fn action(server: &Observation, view: Option<&ClusterView>) -> Action {
 /// Returns the IDs of this server's previous members. The node removes them itself when it joins,
 /// through any server; they are listed here so that the plan shows the removal.
 fn previous_member_ids(server: &Observation, view: Option<&ClusterView>) -> Vec<String> {
-    let members = view.map(|view| view.members.as_slice()).unwrap_or_default();
+    let members = view.map_or_default(|view| view.members.as_slice());
     let previous_members = members.iter().filter(|member| node_of(&member.name) == server.node());
     previous_members.map(|member| member.id.clone()).collect()
 }

@@ -92,7 +92,7 @@ fn failed_probe_findings(host: &HostObservation) -> Vec<Finding> {
     let value = format!("{reached}/{}", host.probes.len());
     let finding = |((to, reason), probes): (&(&str, String), &Vec<&ProbeObservation>)| {
         let ports: Vec<String> = probes.iter().map(|probe| port(probe)).collect();
-        let address = probes.first().map(|probe| probe.address.as_str()).unwrap_or_default();
+        let address = probes.first().map_or_default(|probe| probe.address.as_str());
         let message = format!(
             "{} does not reach {to} ({address}) on {}: {reason}",
             host.name,

@@ -154,7 +154,7 @@ fn check_node(
             }
         }
     };
-    let drop_ins = inspection.map(|it| it.foreign_drop_ins.as_slice()).unwrap_or_default();
+    let drop_ins = inspection.map_or_default(|it| it.foreign_drop_ins.as_slice());
     Finding::failure(Check::Node, value, message).with_remedy(repair(cluster, host, drop_ins))
 }
 

@@ -38,7 +38,7 @@ impl Finding {
 
 impl From<Finding> for Diagnostic {
     fn from(mut finding: Finding) -> Self {
-        let remedy = finding.action.take().as_deref().map(Remedy::from_hint).unwrap_or_default();
+        let remedy = finding.action.take().as_deref().map_or_default(Remedy::from_hint);
         Self { finding, remedy }
     }
 }

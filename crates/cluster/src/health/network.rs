@@ -253,7 +253,7 @@ fn pod_network(
         return Some(fault.then_restart(name));
     }
     let overlay = facts.settings.overlay_port;
-    let overlay = overlay.map(|port| format!(" and UDP port {port}")).unwrap_or_default();
+    let overlay = overlay.map_or_default(|port| format!(" and UDP port {port}"));
     let step = format!(
         "in the firewalls of {name} and {}, allow the pod network's traffic (FORWARD){overlay}",
         names(&peers)

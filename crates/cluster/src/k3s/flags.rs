@@ -55,7 +55,7 @@ pub fn check(role: Role, config: &Map<String, Json>) -> Vec<String> {
 }
 
 fn check_key(role: Role, key: &str) -> Option<String> {
-    let name = key.strip_suffix('+').unwrap_or(key);
+    let name = key.trim_suffix('+');
     let flag = find(name)?;
     if let FlagStatus::Managed(hint) = flag.status {
         return Some(format!("`{name}` cannot be set in `config`: {hint}"));
@@ -76,15 +76,14 @@ pub fn unknown_setting_warning(name: &str) -> Option<String> {
         return None;
     }
     let suggestion = k3sup_rs_core::yaml::did_you_mean(name, setting_names())
-        .map(|closest| format!(": did you mean `{closest}`?"))
-        .unwrap_or_default();
+        .map_or_default(|closest| format!(": did you mean `{closest}`?"));
     Some(format!("`{name}` is not a K3s setting that this k3sup-rs knows{suggestion}"))
 }
 
 /// Returns the settings of `config` that apply to a node with `role`. An agent fails to start with
 /// a server setting.
 pub fn settings_for_role(role: Role, config: &Map<String, Json>) -> Map<String, Json> {
-    let only_role = |key: &str| find_setting(key.strip_suffix('+').unwrap_or(key))?.role;
+    let only_role = |key: &str| find_setting(key.trim_suffix('+'))?.role;
     let applicable =
         config.iter().filter(|(key, _)| only_role(key).is_none_or(|only| only == role));
     applicable.map(|(key, value)| (key.clone(), value.clone())).collect()

@@ -117,9 +117,7 @@ fn split_built_in(text: &str) -> Option<(&str, &str, &str)> {
         .find_map(|level| Some((level, rest.trim_start().strip_prefix(level)?)))?;
     Some(match message.split_once(':').filter(|(name, _)| LOG_COMPONENTS.contains(name)) {
         // The node forwards all output of a component at this level, even errors.
-        Some((name, output)) if level == "INFO " => {
-            (name, "", output.strip_prefix(' ').unwrap_or(output))
-        }
+        Some((name, output)) if level == "INFO " => (name, "", output.trim_prefix(' ')),
         Some((name, event)) => (name, level, event.trim_start()),
         None => (NODE, level, message),
     })

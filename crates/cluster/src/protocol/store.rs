@@ -100,7 +100,7 @@ impl StoredSecrets {
         if value.starts_with(ENCRYPTED_PREFIX) {
             self.encrypted += 1;
         } else {
-            let name = key.strip_prefix(Self::PREFIX.as_bytes()).unwrap_or(key);
+            let name = key.trim_prefix(Self::PREFIX.as_bytes());
             self.plain.insert(String::from_utf8_lossy(name).into_owned());
         }
     }

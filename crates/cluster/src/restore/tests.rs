@@ -1,6 +1,7 @@
 //! Tests against a model of hosts that executes steps, is interrupted after any of them and reboots
 //! arbitrarily. Every run must converge.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use k3sup_rs_core::quorum::quorum;
@@ -309,7 +310,7 @@ fn nothing_changes_before_all_are_fenced_and_stopped() {
     let stops = before.iter().filter(|step| matches!(step, RestoreStep::Stop(_))).count();
     assert_eq!((fences, stops, before.len()), (3, 2, 5));
     assert_eq!(after.iter().filter(|step| matches!(step, RestoreStep::SetAside(_))).count(), 2);
-    assert!(matches!(after.last(), Some(RestoreStep::Finish(_))));
+    assert_matches!(after.last(), Some(RestoreStep::Finish(_)));
 }
 
 #[test]

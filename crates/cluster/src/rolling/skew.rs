@@ -157,7 +157,7 @@ impl SkewChecker<'_> {
         let to = step.source.to.as_deref().unwrap_or_default();
         let etcd =
             store_refusal(&current.to_string(), to).filter(|_| self.store == SkewDatastore::Etcd);
-        let reason = etcd.map(|reason| format!(" ({reason})")).unwrap_or_default();
+        let reason = etcd.map_or_default(|reason| format!(" ({reason})"));
         let message =
             format!("{affected}, and {to} is older: downgrades are not supported{reason}");
         Err(skew_finding(message).hint(self.downgrade_remedy(to)))

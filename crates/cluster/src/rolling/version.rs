@@ -47,7 +47,7 @@ impl Version {
     /// Returns how many minor versions `other` is ahead, or `None` if the major versions differ.
     pub(super) fn minors_to(self, other: Self) -> Option<i64> {
         let minor = |version: Self| i64::try_from(version.1).ok();
-        Some(minor(other)? - minor(self)?).filter(|_| self.0 == other.0)
+        (self.0 == other.0).then_some(minor(other)? - minor(self)?)
     }
 
     /// Returns the etcd version embedded in this K3s release.

@@ -121,7 +121,7 @@ fn destination(path: &Path) -> Option<PathBuf> {
 
 /// Returns the text of a file, which is empty if it cannot be read.
 pub fn read_table(path: impl AsRef<Path>) -> String {
-    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+    String::from_utf8_lossy_owned(fs::read(path).unwrap_or_default())
 }
 
 /// Resolves the part of `path` that exists.

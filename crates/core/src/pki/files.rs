@@ -15,12 +15,12 @@ pub(crate) const DIRECTORY_MODE: u32 = 0o700;
 /// Creates `path` and any missing parents with mode 0700. The mode of an existing `path` is
 /// tightened; existing parents are left unchanged.
 pub fn create_private_directory(path: &Path) -> io::Result<()> {
-    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.is_dir();
+    let is_missing = |path: &&Path| !path.is_empty() && !path.is_dir();
     let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
     with_path(path, DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path))?;
     // Sync the parents, so that the new directories survive a power loss.
     for parent in missing.into_iter().filter_map(Path::parent) {
-        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
+        let parent = if parent.is_empty() { Path::new(".") } else { parent };
         // A parent that this user cannot read was not created here.
         if let Ok(directory) = File::open(parent) {
             with_path(parent, directory.sync_all())?;

@@ -51,10 +51,9 @@ impl CertificateInfo {
         let mut sans: Vec<String> = certificate
             .subject_alternative_name()
             .map_err(|error| PkiError::Read(error.to_string()))?
-            .map(|extension| {
+            .map_or_default(|extension| {
                 extension.value.general_names.iter().filter_map(general_name).collect()
-            })
-            .unwrap_or_default();
+            });
         sans.sort();
         Ok(Self {
             common_name: text(certificate.subject().iter_common_name().next()),

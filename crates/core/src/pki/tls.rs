@@ -204,7 +204,9 @@ pub fn client_without_trust() -> Result<Arc<ClientConfig>, PkiError> {
     Ok(Arc::new(config))
 }
 
-pub(super) fn provider() -> Arc<CryptoProvider> {
+/// Returns the cryptography of all TLS connections.
+#[expect(deprecated, reason = "docs/dependencies.md says why ring stays")]
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

@@ -156,8 +156,7 @@ pub fn split(pem: &str) -> Vec<&str> {
     let (mut certificates, mut rest) = (Vec::new(), pem);
     while let Some(index) = rest.find(END) {
         let (_, after_marker) = rest.split_at(index + END.len());
-        let line_end =
-            after_marker.len() - after_marker.strip_prefix('\r').unwrap_or(after_marker).len();
+        let line_end = after_marker.len() - after_marker.trim_prefix('\r').len();
         let after = after_marker.split_at(line_end).1;
         let line_end = line_end + usize::from(after.starts_with('\n'));
         let (certificate, remainder) = rest.split_at(index + END.len() + line_end);

@@ -53,7 +53,7 @@ impl Node {
         if let Some(field) = message.strip_prefix("missing field ") {
             return node.finding(format!("the key {field} is missing"));
         }
-        let subject = key.map(|entry| format!("`{}`: ", entry.key)).unwrap_or_default();
+        let subject = key.map_or_default(|entry| format!("`{}`: ", entry.key));
         let actual_kind = node.kind();
         match parse_type_mismatch(message) {
             Some(("invalid type", expected)) => {

@@ -132,7 +132,7 @@ fn parse_dialect(
         );
         return (None, vec![start.finding(message)]);
     }
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = text.trim_prefix('\u{feff}');
     let parsed = build(text, &start, Padding::default(), dialect);
     if parsed.1.iter().any(|diagnostic| is_indentation_error(&diagnostic.message))
         && let Some((text, padding)) = indent_continuation_lines(text)

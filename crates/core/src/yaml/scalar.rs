@@ -53,7 +53,7 @@ pub(super) fn integer(text: &str) -> Option<i64> {
 /// an exponent needs a sign. So an integer beyond 64 bits does not lose digits, and `7e10`, which
 /// may be a commit hash, stays a string.
 fn float(text: &str) -> Option<f64> {
-    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let unsigned = text.trim_prefix(['-', '+']);
     let sign = if text.starts_with('-') { -1.0 } else { 1.0 };
     match unsigned {
         ".inf" | ".Inf" | ".INF" => return Some(sign * f64::INFINITY),

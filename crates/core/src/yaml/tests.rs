@@ -94,7 +94,7 @@ fn misleading_input_is_refused() {
     }
     assert!(refused("a: [1, 2").starts_with("t.yml:"));
     assert!(refused("a: *nothing").starts_with("t.yml:1:4"));
-    assert!(parse_bytes("t.yml", b"a: b\nc: \xff").unwrap_err()[0].line == 2);
+    assert_eq!(parse_bytes("t.yml", b"a: b\nc: \xff").unwrap_err()[0].line, 2);
 }
 
 #[test]

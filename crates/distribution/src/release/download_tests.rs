@@ -1,5 +1,6 @@
 //! Tests of downloads against a local HTTPS server.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ impl Server {
         let key = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
         let certificate = key.cert.der().clone();
         let private = PrivateKeyDer::try_from(key.signing_key.serialize_der()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = k3sup_rs_core::pki::tls::provider();
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
@@ -130,7 +131,7 @@ async fn a_release_is_downloaded_once_and_only_when_its_checksum_is_right() {
 async fn checksum_mismatch_discards_the_download() {
     let server = Server::new(|base| release_of(base, b"changed on the way", b"as released")).await;
     let error = server.release(false).await.unwrap_err();
-    assert!(matches!(error, DownloadError::Checksum { .. }), "{error}");
+    assert_matches!(error, DownloadError::Checksum { .. });
     let left = std::fs::read_dir(server.dir.path().join("cache/v1.36.3+k3s1")).unwrap().count();
     assert_eq!(left, 0);
 }

@@ -61,7 +61,7 @@ fn check_tar(archive: &mut dyn Read) -> io::Result<()> {
         }
         let size = entry_size(&header).ok_or_else(|| io::Error::other("invalid tar header"))?;
         let name = header.split(|byte| *byte == 0).next().unwrap_or_default();
-        let name = name.strip_prefix(b"./").unwrap_or(name);
+        let name = name.trim_prefix(b"./");
         has_index |= matches!(name, b"manifest.json" | b"index.json");
         let padded = size.div_ceil(BLOCK_BYTES).saturating_mul(BLOCK_BYTES);
         let mut entry = Read::take(&mut *archive, padded);

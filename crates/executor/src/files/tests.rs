@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::os::unix::fs::symlink;
 
 use bytes::Bytes;
@@ -387,10 +388,10 @@ fn reading_stops_at_the_limit() {
     assert_eq!(read_file("/dev/zero", 4).unwrap_err().kind, HostErrorKind::Other);
     assert_eq!(read_file(&text(&dir.path().join("none")), 4).unwrap(), None);
     let below = dir.path().join("not/yet/there");
-    assert!(matches!(
+    assert_matches!(
         free_space(&text(&below)).unwrap(),
         k3sup_rs_cluster::protocol::ReadResult::Space { total_bytes: 1.., .. }
-    ));
+    );
 }
 
 #[test]

@@ -54,8 +54,7 @@ fn apply_mode(acl: &mut [u8], mode: u32) {
     const OWNER: u8 = 0x01;
     const MASK: u8 = 0x10;
     const OTHERS: u8 = 0x20;
-    for entry in acl.get_mut(4..).unwrap_or_default().chunks_exact_mut(8) {
-        let [tag, _, permissions, ..] = entry else { continue };
+    for [tag, _, permissions, ..] in acl.get_mut(4..).unwrap_or_default().as_chunks_mut::<8>().0 {
         let shift = match *tag {
             OWNER => 6,
             MASK => 3,

@@ -140,6 +140,8 @@ fn micros(started_at: Instant) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use k3sup_rs_cluster::protocol::ListenOutcome;
 
     use super::*;
@@ -162,7 +164,7 @@ mod tests {
             let wanted = std::slice::from_ref(&target);
             assert_eq!(listeners.open(wanted, "hello s1", 60_000).await, [ListenOutcome::Open]);
             let outcome = probe(&target, Some("hello s1"), LIMIT_MS).await;
-            assert!(matches!(outcome, ProbeOutcome::Yes { .. }), "{outcome:?}");
+            assert_matches!(outcome, ProbeOutcome::Yes { .. });
             // Another session finds the port in use.
             assert_eq!(
                 ProbeListeners::default().open(wanted, "x", 60_000).await,
@@ -191,7 +193,7 @@ mod tests {
         assert_eq!(probe(&target, Some("hello s2"), LIMIT_MS).await, ProbeOutcome::Stranger);
         // Without an expected greeting, any listener counts as reached.
         let outcome = probe(&target, None, LIMIT_MS).await;
-        assert!(matches!(outcome, ProbeOutcome::Yes { .. }), "{outcome:?}");
+        assert_matches!(outcome, ProbeOutcome::Yes { .. });
     }
 
     #[tokio::test]
@@ -211,8 +213,8 @@ mod tests {
         let silent = ProbeEndpoint { address: "127.0.0.1".to_owned(), port, udp: false };
         assert_eq!(probe(&silent, Some("hello"), 200).await, ProbeOutcome::TimedOut);
         let nowhere = ProbeEndpoint { address: "localhost".to_owned(), port: 1, udp: false };
-        assert!(matches!(probe(&nowhere, None, LIMIT_MS).await, ProbeOutcome::Failed(_)));
+        assert_matches!(probe(&nowhere, None, LIMIT_MS).await, ProbeOutcome::Failed(_));
         let opened = ProbeListeners::default().open(&[nowhere], "x", 1_000).await;
-        assert!(matches!(opened.as_slice(), [ListenOutcome::Failed(_)]), "{opened:?}");
+        assert_matches!(opened.as_slice(), [ListenOutcome::Failed(_)], "{opened:?}");
     }
 }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use k3sup_rs_cluster::protocol::{
@@ -30,7 +32,7 @@ impl TestClient {
     async fn greeted() -> Self {
         let mut caller = Self::new();
         let welcome = caller.request(Request::Hello { protocol: PROTOCOL_VERSION }).await;
-        assert!(matches!(welcome, Some(Response::Welcome { protocol: PROTOCOL_VERSION, .. })));
+        assert_matches!(welcome, Some(Response::Welcome { protocol: PROTOCOL_VERSION, .. }));
         caller
     }
 
@@ -76,13 +78,13 @@ async fn read_results_keep_the_request_order() {
     let [slow, path, user, facts, file, service, names] = answers.as_slice() else {
         panic!("{answers:?}")
     };
-    assert!(matches!(slow, Ok(ReadResult::Output(output)) if output.stdout == "slow\n"));
-    assert!(matches!(path, Ok(ReadResult::Path(Some(_)))));
-    assert!(matches!(user, Ok(ReadResult::User(Some(_)))));
-    assert!(matches!(facts, Ok(ReadResult::Facts(_))));
+    assert_matches!(slow, Ok(ReadResult::Output(output)) if output.stdout == "slow\n");
+    assert_matches!(path, Ok(ReadResult::Path(Some(_))));
+    assert_matches!(user, Ok(ReadResult::User(Some(_))));
+    assert_matches!(facts, Ok(ReadResult::Facts(_)));
     assert!(file.is_err());
-    assert!(matches!(service, Ok(ReadResult::Service(facts)) if !facts.exists));
-    assert!(matches!(names, Ok(ReadResult::Names(None))));
+    assert_matches!(service, Ok(ReadResult::Service(facts)) if !facts.exists);
+    assert_matches!(names, Ok(ReadResult::Names(None)));
 }
 
 #[tokio::test]
@@ -134,7 +136,7 @@ async fn a_lost_lock_stops_every_change() {
 async fn protocol_mismatch_returns_our_version_and_ends_the_session() {
     let mut caller = TestClient::new();
     let answer = caller.request(Request::Hello { protocol: PROTOCOL_VERSION + 1 }).await;
-    assert!(matches!(answer, Some(Response::Welcome { protocol: PROTOCOL_VERSION, .. })));
+    assert_matches!(answer, Some(Response::Welcome { protocol: PROTOCOL_VERSION, .. }));
     caller.server.await.unwrap().unwrap();
 }
 
@@ -146,7 +148,7 @@ async fn nothing_is_done_before_the_greeting() {
     let change =
         Change::MakeDirectory { path: path.clone(), mode: 0o700, owner: None, group: None };
     let answer = caller.request(Request::Change(vec![change])).await;
-    assert!(matches!(answer, Some(Response::Welcome { .. })));
+    assert_matches!(answer, Some(Response::Welcome { .. }));
     assert!(!std::path::Path::new(&path).exists());
 }
 

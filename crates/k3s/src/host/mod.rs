@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The maximum interval between a kubelet's node status reports (`nodeStatusReportFrequency`). A
 /// kubelet also reports at startup and on every change.
-const REPORT_INTERVAL: Duration = Duration::from_secs(5 * 60);
+const REPORT_INTERVAL: Duration = Duration::from_mins(5);
 
 /// The path of the Leases that kubelets renew.
 const NODE_LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";

@@ -15,7 +15,7 @@ pub(super) fn effective_installation(
     lab_root: Option<&Path>,
     node: &K3sNode,
 ) -> HostResult<K3sInstallation> {
-    let root = lab_root.map(|root| root.to_string_lossy().into_owned()).unwrap_or_default();
+    let root = lab_root.map_or_default(|root| root.to_string_lossy().into_owned());
     let mut servers = find(&WithOwnDropIns, root.trim_end_matches('/'), &node.name);
     servers.retain(|installed| installed.is_server);
     servers.sort_by_key(|installed| installed.binary != node.binary);

@@ -180,7 +180,7 @@ pub(super) async fn transfer_leadership(data_dir: &str) -> Result<(), String> {
     let client = client(data_dir, LOCAL_ENDPOINT)?;
     let (mut cluster, mut maintenance) = (client.cluster.clone(), client.maintenance.clone());
     let local_status = status(client).await?;
-    let id = local_status.header.map(|header| header.member_id).unwrap_or_default();
+    let id = local_status.header.map_or_default(|header| header.member_id);
     if local_status.leader != id {
         return Ok(());
     }

@@ -329,7 +329,7 @@ fn node_view(node: &Json) -> NodeView {
         roles: roles.collect(),
         ready: condition(node, "Ready").is_some_and(|(status, _)| status == "True"),
         version: text(node, "/status/nodeInfo/kubeletVersion").to_owned(),
-        internal_ip: internal.map(|entry| text(entry, "/address")).unwrap_or_default().to_owned(),
+        internal_ip: internal.map_or_default(|entry| text(entry, "/address")).to_owned(),
         created_unix_s: parse_unix_s(text(node, "/metadata/creationTimestamp")),
         heartbeat_unix_s: heartbeat(node),
         os_image: text(node, "/status/nodeInfo/osImage").to_owned(),

@@ -228,7 +228,7 @@ fn new_settings(role: Role, config: &Map<String, Json>, facts: &Facts) -> Vec<St
     let installed = facts.k3s.iter().find(|installed| installed.role() == role);
     flags::settings_for_role(role, config)
         .keys()
-        .map(|key| key.strip_suffix('+').unwrap_or(key).to_owned())
+        .map(|key| key.trim_suffix('+').to_owned())
         .filter(|name| installed.is_none_or(|installed| !installed.settings.contains_key(name)))
         .collect()
 }

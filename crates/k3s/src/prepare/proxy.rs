@@ -34,7 +34,7 @@ pub(crate) async fn check_exemptions(run: &mut dyn RunState) -> Result<(), Failu
             servers.extend(address.and_then(|it| it.parse::<IpAddr>().ok()));
         }
         let environment = value(run.engine(), &vars, "k3s_env | default({})").ok();
-        let environment = environment.map(|it| texts(&it.0)).unwrap_or_default();
+        let environment = environment.map_or_default(|it| texts(&it.0));
         if host.k3s.is_some()
             && !host.is_read_only
             && setting(&environment, "HTTPS_PROXY").is_some()

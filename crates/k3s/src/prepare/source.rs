@@ -202,10 +202,7 @@ impl K3sSourceResolver {
         let downloader = self.downloader().map_err(download_failure)?;
         let path = downloader.fetch_release_file(version, &file, &url, &sums_url, check).await;
         let path = path.map_err(download_failure)?;
-        set(
-            "binary",
-            path.map(|path| path.to_string_lossy().into_owned()).unwrap_or_default().into(),
-        );
+        set("binary", path.map_or_default(|path| path.to_string_lossy().into_owned()).into());
         Ok(source)
     }
 

@@ -204,7 +204,7 @@ impl ReleasePlanner<'_> {
             now: self.observed_versions(&host.name).current().map(str::to_owned),
             to: choice.version().map(str::to_owned),
         });
-        let nodes = self.run.cluster_view().map(|view| view.nodes.as_slice()).unwrap_or_default();
+        let nodes = self.run.cluster_view().map_or_default(|view| view.nodes.as_slice());
         let is_outside_run =
             |name: &str| !hosts.iter().any(|host| self.node_name(&host.name) == name);
         let others = nodes.iter().filter(|node| node.ready && is_outside_run(&node.name));

@@ -37,11 +37,11 @@ pub(super) async fn problems(
     let resources = discovery.resources(api_version).await?;
     let Some(resource) = resources.iter().find(|it| it.kind == *kind) else {
         let similar = did_you_mean(kind, resources.iter().map(|it| it.kind.as_str()));
-        let hint = similar.map(|it| format!("; did you mean `{it}`?")).unwrap_or_default();
+        let hint = similar.map_or_default(|it| format!("; did you mean `{it}`?"));
         return Ok(mistake(format!("the cluster serves no kind {kind} in {api_version}{hint}")));
     };
     let namespace = entry.namespace.as_ref().filter(|_| resource.namespaced);
-    let scope = namespace.map(|it| format!("/namespaces/{}", escape(it))).unwrap_or_default();
+    let scope = namespace.map_or_default(|it| format!("/namespaces/{}", escape(it)));
     let fields = entry.name.as_ref().map(|name| format!("metadata.name={name}"));
     let path = format!(
         "{}{scope}/{}?labelSelector={}&fieldSelector={}",

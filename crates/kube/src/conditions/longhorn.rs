@@ -47,7 +47,7 @@ pub(crate) async fn drain_obstacles(
     }
     let Some(path) = group_path(client, GROUP).await? else { return Ok(Vec::new()) };
     let storage = Longhorn::read(client, &path).await?;
-    Ok(storage.map(|it| it.drain_obstacles(node)).unwrap_or_default())
+    Ok(storage.map_or_default(|it| it.drain_obstacles(node)))
 }
 
 impl Longhorn {

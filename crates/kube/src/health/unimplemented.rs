@@ -77,6 +77,8 @@ fn is_unserved(claim: &Claim, classes: &[StorageClass]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use serde_json::json;
 
     use super::*;
@@ -101,8 +103,8 @@ mod tests {
             parse(json!({ "metadata": own, "spec": { "claimRef": metadata }, "status": { "phase": "Released" } }))
         });
         let fault = describe(&claim, &volumes);
-        assert!(matches!(fault, ObjectFault::ReleasedVolume { volume, .. } if volume == "2023"));
-        assert!(matches!(describe(&claim, &[]), ObjectFault::Claim(_)));
+        assert_matches!(fault, ObjectFault::ReleasedVolume { volume, .. } if volume == "2023");
+        assert_matches!(describe(&claim, &[]), ObjectFault::Claim(_));
     }
 
     #[test]

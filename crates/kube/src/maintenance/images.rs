@@ -95,7 +95,7 @@ fn manifest(name: &str, node: &str, template: &Json) -> Json {
     });
     let mut probe = pod_probe::manifest(name, node, PULL_TIME);
     if let Some(spec) = probe.get_mut("spec").and_then(Json::as_object_mut) {
-        spec.extend(template.get("spec").map(|it| copy(it, &POD_FIELDS)).unwrap_or_default());
+        spec.extend(template.get("spec").map_or_default(|it| copy(it, &POD_FIELDS)));
         spec.insert("containers".to_owned(), containers.collect());
     }
     probe
@@ -112,7 +112,7 @@ mod tests {
         let (mut cached, empty) = (node("b"), node("c"));
         cached.status = parse(json!({ "images": [{ "names": ["docker.io/library/web:1"] }] }));
         let chosen = |pod: &PodSpec, places: &[&Node]| {
-            pulling_node(pod, places).map(|it| it.metadata.name.clone()).unwrap_or_default()
+            pulling_node(pod, places).map_or_default(|it| it.metadata.name.clone())
         };
         assert_eq!([chosen(&web, &[&cached]), chosen(&web, &[&cached, &empty])], ["", "c"]);
         "Always".clone_into(&mut web.containers[0].image_pull_policy);

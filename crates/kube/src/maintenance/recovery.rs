@@ -167,7 +167,7 @@ async fn lacking(
         }
         let needed = workload.needed_pods(client, discovery).await?;
         if ready < needed {
-            let cause = workload.obstacle(&pods).map(|it| format!(" ({it})")).unwrap_or_default();
+            let cause = workload.obstacle(&pods).map_or_default(|it| format!(" ({it})"));
             lacking.push(format!("{} has {ready} of {needed} pods ready{cause}", workload.name));
         }
     }

@@ -291,7 +291,7 @@ async fn missing_object(
         return Ok(None);
     }
     let namespace = edit.desired.name.effective_namespace();
-    let mut required = pod_spec(edit.next).map(required_objects).unwrap_or_default();
+    let mut required = pod_spec(edit.next).map_or_default(required_objects);
     required.extend(backends(edit.next).map(|it| ("Service", text(it, "/name"))));
     for (kind, name) in required {
         let qualified = format!("{kind} {namespace}/{name}");

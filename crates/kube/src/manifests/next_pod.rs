@@ -145,7 +145,7 @@ mod tests {
                 nodes: nodes.into(),
                 volumes: volumes.clone(),
             };
-            let advice = replacement.cordons().map(|it| it.to_string()).unwrap_or_default();
+            let advice = replacement.cordons().map_or_default(|it| it.to_string());
             assert_eq!(advice.contains("`kubectl uncordon a`"), expected, "{spec} {is_drained}");
         }
     }

@@ -44,11 +44,7 @@ pub(super) fn remove(object: &mut Json, pointer: &str, key: &str) {
 }
 
 pub(super) fn items_mut<'a>(object: &'a mut Json, pointer: &str) -> &'a mut [Json] {
-    object
-        .pointer_mut(pointer)
-        .and_then(Json::as_array_mut)
-        .map(Vec::as_mut_slice)
-        .unwrap_or_default()
+    object.pointer_mut(pointer).and_then(Json::as_array_mut).map_or_default(Vec::as_mut_slice)
 }
 
 /// Leaves a `caBundle` that is empty, or a single line break, to the controller that injects it.

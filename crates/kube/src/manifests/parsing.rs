@@ -38,7 +38,7 @@ pub fn parse_as_kubectl(
         let mut warnings = Vec::new();
         let roots = documents.into_iter().map(|(lines_before, document)| {
             // kubectl ends the last line, which matters in a block scalar.
-            let document = format!("{}\n", document.strip_suffix('\n').unwrap_or(document));
+            let document = format!("{}\n", document.trim_suffix('\n'));
             let root = yaml::parse_as_kubectl(file, &document).map(|(root, found)| {
                 warnings.extend(found.into_iter().map(|warning| shifted(warning, lines_before)));
                 root

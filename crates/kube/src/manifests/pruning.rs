@@ -268,6 +268,8 @@ pub(super) fn fate_of_owner(dependents: &[&PartialObject], staying: &BTreeSet<St
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -322,7 +324,7 @@ mod tests {
             fate_of_owner(&dependents, &[staying.to_owned()].into())
         };
         assert_eq!(fate("Secret", ""), Fate::Delete(vec!["Pod b".into(), "Secret c".into()]));
-        assert!(matches!(fate("Secret", "c"), Fate::Keep(_)));
-        assert!(matches!(fate("PersistentVolumeClaim", ""), Fate::Keep(_)));
+        assert_matches!(fate("Secret", "c"), Fate::Keep(_));
+        assert_matches!(fate("PersistentVolumeClaim", ""), Fate::Keep(_));
     }
 }

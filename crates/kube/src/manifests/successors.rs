@@ -140,7 +140,7 @@ pub(super) async fn check_selector(
         Some(name) => workloads::read(client).await?.into_iter().find(|it| it.name == name),
         None => None,
     };
-    let cause = successor.map(|state| format!(": {state}")).unwrap_or_default();
+    let cause = successor.map_or_default(|state| format!(": {state}"));
     Err(ApiError::other(format!(
         "it keeps its selector, because the new one matches no ready pod{cause}. Correct that and \
          run the command again; to switch anyway, apply the Service with kubectl"

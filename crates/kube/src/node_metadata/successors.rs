@@ -216,7 +216,7 @@ fn encode(records: &Records) -> Json {
 async fn store(client: &Client, name: &str, record: Option<&Record>) -> Result<(), ApiError> {
     let path = path();
     let stored = client.find::<Json>(&path).await?;
-    let mut records = stored.as_ref().map(decode).unwrap_or_default();
+    let mut records = stored.as_ref().map_or_default(decode);
     records.remove(name);
     records.extend(record.map(|it| (name.to_owned(), it.clone())));
     if records.is_empty() {

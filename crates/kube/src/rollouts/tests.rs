@@ -1,5 +1,6 @@
 //! Tests of the assessment of rollouts.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use serde_json::json;
@@ -175,7 +176,7 @@ fn a_service_needs_a_ready_pod_only_if_it_selects_any() {
             .unwrap()
     };
     assert_eq!(rollout(&[]).state, RolloutState::Complete);
-    assert!(matches!(rollout(&[("new", CRASHING)]).state, RolloutState::Pending(_)));
+    assert_matches!(rollout(&[("new", CRASHING)]).state, RolloutState::Pending(_));
     let is_untested = |state| only_port(rollout(&[("new", state)]), 80).is_untested;
     assert!(is_untested(CRASHING) && !is_untested("ready"));
     assert_eq!(rollout(&[("new", "ready")]).ports.into_values().collect::<Vec<_>>(), [true]);
@@ -183,7 +184,7 @@ fn a_service_needs_a_ready_pod_only_if_it_selects_any() {
     pods[0].metadata.labels.insert("app".to_owned(), "bd".to_owned());
     let situation = Situation { nodes, pods: &pods, services, ..Situation::default() };
     let state = situation.object("Service", "shop", "db").unwrap().state;
-    assert!(matches!(state, RolloutState::Degraded(_)), "{state:?}");
+    assert_matches!(state, RolloutState::Degraded(_));
 }
 
 #[test]
@@ -241,7 +242,7 @@ fn a_packaged_deployment_fails_a_run_only_if_no_later_step_would_make_it_serve()
         assert_eq!(rollout.is_optional, is_optional, "{state}");
     }
     let missing = Situation { nodes: &ready, ..Situation::default() }.packaged("shop", "db");
-    assert!(matches!(missing.state, RolloutState::Degraded(_)), "{missing:?}");
+    assert_matches!(missing.state, RolloutState::Degraded(_), "{missing:?}");
 }
 
 #[test]

@@ -179,7 +179,7 @@ fn service_state(service: &Service, pods: &[Pod]) -> Option<WorkloadState> {
         .ready_on
         .extend(pods.iter().filter(|it| it.is_ready()).map(|it| it.spec.node_name.clone()));
     for port in service.spec.ports.iter().filter(|it| it.protocol == "TCP") {
-        let target = port.target_port.as_ref().map(ToString::to_string).unwrap_or_default();
+        let target = port.target_port.as_ref().map_or_default(ToString::to_string);
         let on_nodes = port.node_port.map(|port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
         for (address, policy) in [
             (service.address(port.port), &service.spec.internal_traffic_policy),

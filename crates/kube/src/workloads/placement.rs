@@ -33,8 +33,7 @@ fn restore_affinities(pods: &mut [Pod], daemons: &[Controller]) {
     for pod in pods.iter_mut().filter(|pod| pod.belongs_to_node()) {
         let owner = pod.metadata.controller().map(|it| it.uid.as_str());
         let daemon = daemons.iter().find(|it| Some(it.metadata.uid.as_str()) == owner);
-        pod.spec.affinity =
-            daemon.map(|it| it.spec.template.spec.affinity.clone()).unwrap_or_default();
+        pod.spec.affinity = daemon.map_or_default(|it| it.spec.template.spec.affinity.clone());
     }
 }
 

@@ -123,7 +123,7 @@ impl Supervisor {
 
     async fn facts(&self, name: &str) -> ServiceFacts {
         let service_handle = self.services.lock().await.get(name).cloned();
-        let runtime_facts = service_handle.map(|service| service.facts()).unwrap_or_default();
+        let runtime_facts = service_handle.map_or_default(|service| service.facts());
         ServiceFacts {
             exists: self.paths.unit(name).exists(),
             enabled: self.paths.wants_link(name).is_symlink(),

@@ -13,11 +13,11 @@ use tokio::time::Instant;
 use super::config::Retention;
 
 /// The check interval in revision mode.
-const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
+const REVISION_INTERVAL: Duration = Duration::from_mins(5);
 
 /// The cap on the period from which the sampling interval is derived. The revision is sampled ten
 /// times per capped period.
-const PERIOD_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
+const PERIOD_INTERVAL_MAX: Duration = Duration::from_hours(1);
 
 /// The revisions sampled during the last period, from which the compaction target is chosen.
 #[derive(Debug, Default)]

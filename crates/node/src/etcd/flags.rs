@@ -215,7 +215,7 @@ flags! {
 
 /// Looks up a flag by name. etcd's `experimental-` prefix is ignored.
 pub fn find(name: &str) -> Option<&'static EtcdFlag> {
-    let plain = name.strip_prefix("experimental-").unwrap_or(name);
+    let plain = name.trim_prefix("experimental-");
     FLAGS.iter().find(|flag| flag.name == plain)
 }
 

@@ -203,7 +203,7 @@ fn retention_is_hours_a_duration_or_revisions() {
     assert_eq!(retention(&["--auto-compaction-retention=1"]), hours(1));
     assert_eq!(
         retention(&["--auto-compaction-retention=1h30m"]),
-        Some(Retention::Period(Duration::from_secs(5400)))
+        Some(Retention::Period(Duration::from_mins(90)))
     );
     let revisions = ["--auto-compaction-mode=revision", "--auto-compaction-retention=1000"];
     assert_eq!(retention(&revisions), Some(Retention::Revisions(1000)));

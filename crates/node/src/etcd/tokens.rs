@@ -13,7 +13,7 @@ use k3sup_rs_store::rpc::TokenProvider;
 use k3sup_rs_store::rpc::jwt::{Jwt, JwtOptions, Method};
 
 /// The default lifetime of a JWT (etcd's `DefaultTTL`).
-const TTL_DEFAULT: Duration = Duration::from_secs(5 * 60);
+const TTL_DEFAULT: Duration = Duration::from_mins(5);
 
 /// The names of the `jwt` options.
 const OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];

@@ -40,7 +40,7 @@ impl MemberUrl {
         }
         let format_error = || format!("URL address does not have the form \"host:port\": {text}");
         let (host, port) = address.rsplit_once(':').ok_or_else(format_error)?;
-        let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+        let bare = host.strip_circumfix('[', ']').unwrap_or(host);
         if bare.is_empty() || (bare == host && host.contains(':')) {
             return Err(format_error());
         }

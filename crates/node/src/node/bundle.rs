@@ -89,7 +89,7 @@ pub fn write(
 fn etcdctl_env(config: &ServerConfig, data: &DataDir) -> String {
     let tree = data.tree();
     let (certificate, key) = tree.admin_paths();
-    let endpoint = config.listen(CLIENT_PORT).first().map(ToString::to_string).unwrap_or_default();
+    let endpoint = config.listen(CLIENT_PORT).first().map_or_default(ToString::to_string);
     let quoted = |path: &Path| {
         let text = path.to_string_lossy().into_owned();
         shell_words::quote(&text).into_owned()

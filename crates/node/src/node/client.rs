@@ -388,6 +388,8 @@ impl LocalNodeClient {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -413,6 +415,6 @@ mod tests {
             std::future::ready(Err(ClientError::Refused { supervisor, status, message }))
         };
         let result = retry_while_unavailable(request).await;
-        assert!(matches!(result, Err(ClientError::Refused { status: 400, .. })));
+        assert_matches!(result, Err(ClientError::Refused { status: 400, .. }));
     }
 }

@@ -222,6 +222,8 @@ fn server_name(authority: &str) -> Result<ServerName<'static>, HttpError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
     use super::*;
@@ -268,6 +270,6 @@ mod tests {
             connector.get_reusing(&mut kept, &authority, "/").await.unwrap();
         }
         let result = connector.get_reusing(&mut kept, &authority, "/").await;
-        assert!(matches!(result, Err(HttpError::Connect(_))));
+        assert_matches!(result, Err(HttpError::Connect(_)));
     }
 }

@@ -31,7 +31,7 @@ const DELAY_FIRST: Duration = Duration::from_millis(200);
 const DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The idle time after which a source's failures are forgotten.
-const FORGET_AFTER: Duration = Duration::from_secs(10 * 60);
+const FORGET_AFTER: Duration = Duration::from_mins(10);
 
 /// The maximum number of tracked sources. Beyond it, the oldest is evicted.
 const SOURCES_MAX: usize = 4096;

@@ -177,13 +177,13 @@ fn nodes_of(view: &ClusterView) -> Vec<AdoptedNode> {
         ..AdoptedNode::default()
     };
     let mut nodes: Vec<AdoptedNode> = view.nodes.iter().map(node).collect();
-    let version = nodes.first().map(|node| node.version.clone()).unwrap_or_default();
+    let version = nodes.first().map_or_default(|node| node.version.clone());
     for member in &view.members {
         let name = node_of(&member.name);
         if nodes.iter().any(|node| node.name == name) {
             continue;
         }
-        let url = member.peer_urls.first().map(String::as_str).unwrap_or_default();
+        let url = member.peer_urls.first().map_or_default(String::as_str);
         let endpoint = url.trim_start_matches("https://");
         let address = endpoint.rsplit_once(':').map_or(endpoint, |(address, _)| address);
         nodes.push(AdoptedNode {

@@ -148,12 +148,8 @@ pub async fn find_cluster(
     let cluster = discover(vec![connection], login, None).await?;
     let is_requested_host =
         |node: &&AdoptedNode| node.connection.get("ansible_host") == address.as_ref();
-    let name = cluster
-        .nodes
-        .iter()
-        .find(is_requested_host)
-        .map(|node| node.name.clone())
-        .unwrap_or_default();
+    let name =
+        cluster.nodes.iter().find(is_requested_host).map_or_default(|node| node.name.clone());
     let adopted = adopted::inventory("default", &cluster.nodes, is_secret);
     Ok(DiscoveredCluster { inventory: adopted.inventory, name, token: cluster.token })
 }

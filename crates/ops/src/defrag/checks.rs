@@ -32,7 +32,7 @@ pub(super) fn preconditions(
             .then_again();
         return Err(Refusal::new("the store has a CORRUPT alarm", remedy).into());
     }
-    let voters = members.first().map(|member| member.voters.as_slice()).unwrap_or_default();
+    let voters = members.first().map_or_default(|member| member.voters.as_slice());
     if members.iter().any(|member| voters.iter().all(|(id, _)| *id != member.id)) {
         let remedy = Remedy::run("doctor")
             .which("shows which cluster each server belongs to")

@@ -18,7 +18,7 @@ use crate::journal;
 pub(super) fn kubectl_files() -> Result<Vec<PathBuf>, Failure> {
     let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
     let paths: Vec<PathBuf> =
-        std::env::split_paths(&listed).filter(|path| !path.as_os_str().is_empty()).collect();
+        std::env::split_paths(&listed).filter(|path| !path.is_empty()).collect();
     if !paths.is_empty() {
         return Ok(paths);
     }

@@ -173,7 +173,7 @@ impl Prediction {
             });
             times.collect()
         };
-        let restored = snapshot.map(backup_times).unwrap_or_default();
+        let restored = snapshot.map_or_default(backup_times);
         let (mut reached, mut stranded) = (Vec::new(), Vec::new());
         for (volume, _) in backup_times(volumes.placement) {
             match restored.iter().find(|(it, _)| it.name == volume.name && it.claim == volume.claim)

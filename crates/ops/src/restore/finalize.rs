@@ -286,7 +286,7 @@ async fn remove_stale_nodes(
     loop {
         servers.observe(None).await?;
         let Some(server) = servers.find_serving() else { return Ok(removed) };
-        let nodes = server.view.as_ref().map(|view| view.nodes.clone()).unwrap_or_default();
+        let nodes = server.view.as_ref().map_or_default(|view| view.nodes.clone());
         let mut has_undecided_nodes = false;
         for node in nodes.iter().filter(|node| !expected.iter().any(|it| it.matches(node, &nodes)))
         {

@@ -208,7 +208,7 @@ impl RestoreJob<'_> {
             let superseded = disks
                 .flat_map(|disk| disk.supersedes.iter().cloned().chain([disk.cluster_id.clone()]));
             let mut fence = Fence {
-                snapshot: snapshot.map(|snapshot| snapshot.requested.clone()).unwrap_or_default(),
+                snapshot: snapshot.map_or_default(|snapshot| snapshot.requested.clone()),
                 since_unix_s: crate::journal::now_unix_s(),
                 supersedes: superseded
                     .filter(|id| !id.is_empty() && id != super::server::UNKNOWN_CLUSTER)

@@ -74,7 +74,7 @@ pub(super) async fn load(
 
 fn decode(text: &[u8], restore_id: &str) -> Vec<String> {
     let record = serde_json::from_slice::<Record>(text).ok();
-    record.filter(|it| it.restore_id == restore_id).map(|it| it.hosts).unwrap_or_default()
+    record.filter(|it| it.restore_id == restore_id).map_or_default(|it| it.hosts)
 }
 
 #[cfg(test)]

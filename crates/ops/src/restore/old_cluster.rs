@@ -42,7 +42,7 @@ async fn load(
         }
     }
     let mut fences = servers.connected.iter().filter_map(|server| server.restored.as_ref());
-    Ok(fences.find(|it| it.restore_id == restore.id).map(OldCluster::of_fence).unwrap_or_default())
+    Ok(fences.find(|it| it.restore_id == restore.id).map_or_default(OldCluster::of_fence))
 }
 
 /// Refuses if the cluster from before `restore`, which has brought up all servers, could not run again.

@@ -54,7 +54,7 @@ async fn read_member(
 ) -> ClientResult<(i64, Vec<Pair>)> {
     let (mut pairs, mut revision) = (Vec::<Pair>::new(), 0);
     loop {
-        let last_key = pairs.last().map(|(key, _)| key.as_ref()).unwrap_or_default();
+        let last_key = pairs.last().map_or_default(|(key, _)| key.as_ref());
         let start = Bytes::from([last_key, &[0]].concat());
         let page = server.client.store_page(endpoint.clone(), start, revision).await?;
         let is_last = !page.has_more || page.pairs.is_empty();

@@ -63,7 +63,7 @@ pub(crate) async fn list(
 /// Warns of the snapshots in S3, before `up` creates an empty cluster.
 pub(crate) async fn mention_existing(context: &Context, inventory: &Inventory) {
     let Ok(connector) = context.connector(inventory) else { return };
-    let snapshots = list(inventory, &connector).await.map(|it| it.snapshots).unwrap_or_default();
+    let snapshots = list(inventory, &connector).await.map_or_default(|it| it.snapshots);
     let any = || snapshots.iter().max_by_key(|it| it.created_unix_s).cloned();
     let Some(newest) = super::latest_in_s3(&snapshots).or_else(any) else { return };
     let is_k3s = inventory.distribution == Distribution::K3s;

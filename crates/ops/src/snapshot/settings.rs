@@ -116,8 +116,7 @@ impl RawS3Settings {
             endpoint: self.endpoint.unwrap_or(default.endpoint),
             endpoint_ca: self
                 .endpoint_ca
-                .map(|path| path.to_string_lossy().into_owned())
-                .unwrap_or_default(),
+                .map_or_default(|path| path.to_string_lossy().into_owned()),
             skip_ssl_verify: self.skip_ssl_verify,
             insecure: self.insecure,
             access_key: self.access_key.unwrap_or_default(),

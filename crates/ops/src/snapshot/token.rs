@@ -30,7 +30,7 @@ pub(crate) fn opens(view: &SnapshotView, password: &Secret) -> bool {
 /// Like [`opens`], for the token in a bundle's manifest.
 pub(super) fn bundle_opens(view: &SnapshotView, bundled: Option<&Secret>) -> bool {
     let token = bundled.and_then(|text| Token::parse(text.expose()).ok());
-    opens(view, &token.map(|token| token.password).unwrap_or_default())
+    opens(view, &token.map_or_default(|token| token.password))
 }
 
 /// Returns the cluster's token, and then all others on the servers and on the control node.

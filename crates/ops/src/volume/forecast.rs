@@ -202,6 +202,8 @@ pub(super) fn newest_unclaimed<'a>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use serde_json::{from_value, json};
 
     use super::*;
@@ -263,10 +265,8 @@ mod tests {
         );
         let failures: Vec<_> =
             repositories.iter().filter_map(Repository::describe_failure).collect();
-        assert!(
-            matches!(&failures[..], [it] if it.contains("of b was not searched")),
-            "{failures:?}"
-        );
+        assert_matches!(&failures[..], [it] if it.contains("of b was not searched"),
+            "{failures:?}");
         let leftovers = forecast.leftovers.iter().map(|it| match it {
             Leftover::Held(it) => format!("held {}", it.backup.id),
             Leftover::Incomplete(it) => format!("incomplete {}", it.backup.id),

@@ -55,7 +55,7 @@ struct Warnings {
 impl ControlMachine {
     /// Creates the lookup context for a playbook in `directory`, using the passwords in `vault`.
     pub fn new(vault: Vault, directory: &Path) -> Self {
-        let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
+        let directory = if directory.is_empty() { Path::new(".") } else { directory };
         Self {
             vault,
             directory: directory.to_owned(),
@@ -159,7 +159,7 @@ impl LookupContext for ControlMachine {
 
     fn look(&self, path: &Path) -> Option<PathMetadata> {
         // Joined to the directory, the empty path would exist.
-        let path = self.resolve_path(Some(path).filter(|path| !path.as_os_str().is_empty())?);
+        let path = self.resolve_path(Some(path).filter(|path| !path.is_empty())?);
         let link_metadata = path.symlink_metadata().ok()?;
         let target = path.metadata().ok();
         let target = target.as_ref();
@@ -206,7 +206,7 @@ impl LookupContext for ControlMachine {
             ..glob::MatchOptions::default()
         };
         let paths = glob::glob_with(&pattern.to_string_lossy(), options);
-        paths.map(|paths| paths.flatten().collect()).unwrap_or_default()
+        paths.map_or_default(|paths| paths.flatten().collect())
     }
 
     fn write(&self, path: &Path, text: &str) -> Result<(), String> {

@@ -60,7 +60,7 @@ impl Plugins {
     pub(super) fn new(playbook_dir: &Path, config: Option<&Config>) -> Self {
         let configured = KINDS.into_iter().flat_map(|kind| {
             let setting = format!("DEFAULT_{}_PLUGIN_PATH", kind_name(kind).to_uppercase());
-            let folders = config.map(|config| config.list(&setting)).unwrap_or_default();
+            let folders = config.map_or_default(|config| config.list(&setting));
             folders.into_iter().map(move |folder| (kind, folder.into()))
         });
         let roots = [playbook_dir, Path::new(".")].map(Path::canonicalize);

@@ -105,7 +105,7 @@ impl Observation {
             Some((records.history.as_ref()?, &records.digest_key))
         });
         let newest = copies.max_by_key(|(history, key)| (history.serial, key.is_some()));
-        newest.map(|(history, key)| (history.clone(), key.clone())).unwrap_or_default()
+        newest.map_or_default(|(history, key)| (history.clone(), key.clone()))
     }
 
     pub(super) fn evidence<'a>(&'a self, run: &'a Run<'_>) -> Evidence<'a> {

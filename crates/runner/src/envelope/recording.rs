@@ -41,7 +41,7 @@ impl Envelope {
     /// Returns the command with its arguments, including `--limit`.
     pub(super) fn repeatable_line(&self, run: &Run<'_>) -> String {
         let limit = run.context.options.limit.as_deref().map(shell_words::quote);
-        let limit = limit.map(|pattern| format!(" --limit {pattern}")).unwrap_or_default();
+        let limit = limit.map_or_default(|pattern| format!(" --limit {pattern}"));
         format!("{}{limit}", self.command_line)
     }
 
@@ -62,8 +62,7 @@ impl Envelope {
             changes: state.plan.lines().into_iter().take(CHANGES_MAX).collect(),
             finished_hosts: started
                 .filter(|_| exit != Some(ExitCode::Ok))
-                .map(|it| it.finished_hosts.clone())
-                .unwrap_or_default(),
+                .map_or_default(|it| it.finished_hosts.clone()),
         }
     }
 }

@@ -332,7 +332,7 @@ pub(super) fn fail_unknown_in_real_run(context: &RunContext<'_>, outcome: &mut I
     if context.options.check || outcome.status != Status::Unknown {
         return;
     }
-    let detail = outcome.message.take().map(|text| format!(" ({text})")).unwrap_or_default();
+    let detail = outcome.message.take().map_or_default(|text| format!(" ({text})"));
     outcome.fail(format!("the task needs a value that this run has not observed{detail}"));
     outcome.hint = Some(
         "make sure that the hosts whose variables it reads are reachable and within --limit".into(),

@@ -341,7 +341,7 @@ impl Library {
             });
         for directory in &self.directories {
             for candidate in directory.candidates(kind, name) {
-                let root = Some(&*directory.path).filter(|_| !self.is_user_defined);
+                let root = (!self.is_user_defined).then_some(&*directory.path);
                 if let Some(text) = read(&candidate, root)? {
                     if let Some(built_in) =
                         built_in.as_ref().filter(|embedded| embedded.file.text == text)

@@ -149,7 +149,7 @@ pub(super) fn supply_template(
     };
     let rendered = rendered.map_err(|error| {
         let error = file_error(error, input.secrets.contains("content"));
-        let line = error.line.map(|line| format!(":{line}")).unwrap_or_default();
+        let line = error.line.map_or_default(|line| format!(":{line}"));
         let message = format!("{}{line}: {error}", template_file.file.name);
         Box::new(ItemOutcome::from_template_error(
             &TemplateError { message, ..error },

@@ -83,9 +83,7 @@ impl Python {
     pub(crate) fn source(&self, name: &str, collections: &[String]) -> Result<String, String> {
         let location = self.find(name, collections)?;
         let read_error = |error| format!("cannot read {}: {error}", location.path.display());
-        fs::read(&location.path)
-            .map(|text| String::from_utf8_lossy(&text).into_owned())
-            .map_err(read_error)
+        fs::read(&location.path).map(String::from_utf8_lossy_owned).map_err(read_error)
     }
 
     /// Returns the module `name` with all of its dependencies. An error explains what is missing
@@ -126,14 +124,14 @@ impl Python {
     }
 
     fn find(&self, name: &str, collections: &[String]) -> Result<ModuleLocation, String> {
-        let short_name = name.strip_prefix("ansible.legacy.").unwrap_or(name);
+        let short_name = name.trim_prefix("ansible.legacy.");
         if !short_name.contains('.')
             && let Some(path) = self.find_custom(short_name)
         {
             return Ok(ModuleLocation { path, collection: None, shared: false });
         }
         let core = AnsibleCore::installed().ok_or_else(|| missing_core_message(name))?;
-        let short_name = short_name.strip_prefix("ansible.builtin.").unwrap_or(short_name);
+        let short_name = short_name.trim_prefix("ansible.builtin.");
         if !short_name.contains('.') {
             if let Some(path) = find_in_directory(&core.path.join("modules"), short_name) {
                 return Ok(ModuleLocation { path, collection: None, shared: true });
@@ -325,7 +323,7 @@ fn pack(
     let mut names: BTreeMap<PathBuf, Vec<u8>> = BTreeMap::new();
     // A directory is a package only if it contains `__init__.py`.
     let mut add_package_files = |path: &Path| {
-        for directory in path.ancestors().filter(|directory| !directory.as_os_str().is_empty()) {
+        for directory in path.ancestors().filter(|directory| !directory.is_empty()) {
             names.entry(directory.join("__init__.py")).or_default();
         }
     };

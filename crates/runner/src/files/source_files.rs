@@ -114,7 +114,7 @@ pub(crate) fn display_path(path: &Path) -> String {
 
 /// Reads the file `path` for a user-defined playbook, whose links may lead anywhere.
 pub(crate) fn source_file(path: &Path) -> Result<SourceFile, String> {
-    let path = path.strip_prefix(".").unwrap_or(path);
+    let path = path.trim_prefix(".");
     let text = read(path, None)?.ok_or_else(|| format!("{} is not a file", path.display()))?;
     let directory = path.parent().map_or_else(|| ".".to_owned(), display_path);
     Ok(SourceFile { name: path.display().to_string(), text, directory })

@@ -165,7 +165,7 @@ pub(super) fn render_template(
     vars: &Vars,
 ) -> Result<RenderedText, TemplateError> {
     engine.render(&template.file.text, vars).map_err(|error| {
-        let line = error.line.map(|line| format!(":{line}")).unwrap_or_default();
+        let line = error.line.map_or_default(|line| format!(":{line}"));
         TemplateError { message: format!("{}{line}: {error}", template.file.name), ..error }
     })
 }

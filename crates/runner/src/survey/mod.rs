@@ -203,7 +203,7 @@ pub(super) fn differences(run: &Run<'_>) -> Vec<String> {
 pub(super) fn safety_findings(run: &mut Run<'_>) -> Vec<k3sup_rs_cluster::safety::SafetyFinding> {
     let mut findings = match run.cluster.plan_bootstrap(&run.hosts) {
         Err(findings) => findings,
-        Ok(()) => run.cluster.plan.as_ref().map(|plan| plan.warnings.clone()).unwrap_or_default(),
+        Ok(()) => run.cluster.plan.as_ref().map_or_default(|plan| plan.warnings.clone()),
     };
     if run.hosts.iter().any(|host| host.is_out) {
         findings.retain(|finding| finding.rule != SafetyRule::MayHaveData);

@@ -26,7 +26,7 @@ fn run_lines(playbook: &str) -> Vec<String> {
     stage
         .results()
         .map(|result| {
-            let item = result.item.as_ref().map(|item| format!(" ({item})")).unwrap_or_default();
+            let item = result.item.as_ref().map_or_default(|item| format!(" ({item})"));
             let message = result.message.as_ref().map(|text| format!(" {text}"));
             let ignored = if result.ignored { " ignored" } else { "" };
             format!(

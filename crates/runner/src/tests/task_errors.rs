@@ -1,5 +1,7 @@
 //! Tests of when a task's errors reject the playbook, and of how a task logs in.
 
+use std::assert_matches;
+
 use k3sup_rs_ansible::playbook::program::PlayProgram;
 use k3sup_rs_ansible::template::{Engine, Var};
 
@@ -47,7 +49,7 @@ fn an_error_that_may_be_skipped_or_handled_is_a_warning() {
         "{ping: , become_method: nosuch}",
     ] {
         let warnings = inspect_tasks(task, &["slow"]).unwrap();
-        assert!(matches!(&warnings[..], [only] if only.starts_with("play.yml:4:")), "{task}");
+        assert_matches!(&warnings[..], [only] if only.starts_with("play.yml:4:"), "{task}");
     }
 }
 

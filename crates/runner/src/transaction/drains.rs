@@ -134,7 +134,7 @@ fn warn_of_lost_labels(
     index: usize,
     needed: BTreeMap<String, BTreeMap<String, String>>,
 ) {
-    let nodes = run.cluster.workloads.as_ref().map(|it| it.nodes.as_slice()).unwrap_or_default();
+    let nodes = run.cluster.workloads.as_ref().map_or_default(|it| it.nodes.as_slice());
     let Some(host) = run.hosts.get_mut(index) else { return };
     for (workload, mut labels) in needed {
         labels.retain(|key, value| nodes.iter().all(|it| it.labels.get(key) != Some(&*value)));

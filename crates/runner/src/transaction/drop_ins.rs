@@ -72,7 +72,7 @@ fn running_values(settings: &Json, base: &Json, running: &[String]) -> Option<Ma
         if values.iter().any(|it| it == OMITTED_ARGUMENT) {
             return None;
         }
-        let inherited = base.get(key).map(arguments).unwrap_or_default();
+        let inherited = base.get(key).map_or_default(arguments);
         restored.extend(match values.strip_prefix(inherited.as_slice()) {
             Some([]) => None,
             Some(added) if !inherited.is_empty() => Some((format!("{key}+"), json!(added))),

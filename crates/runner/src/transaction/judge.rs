@@ -228,7 +228,7 @@ pub(super) async fn begin(
     changes_files: bool,
 ) -> Result<(), Failure> {
     let earlier = run.transactions.open.get(&index);
-    let host = run.hosts.get(index).map(|host| host.name().to_owned()).unwrap_or_default();
+    let host = run.hosts.get(index).map_or_default(|host| host.name().to_owned());
     if earlier.is_some_and(|it| it.has_begun) || !run.cluster.is_ready(&host) {
         return Ok(());
     }

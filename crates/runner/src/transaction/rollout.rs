@@ -73,7 +73,7 @@ pub(super) fn committed_names(run: &Run<'_>) -> Vec<String> {
 /// Returns the paths that a rollback of the node would restore.
 pub(super) fn previous_paths(run: &Run<'_>, index: usize) -> Vec<String> {
     let previous = run.hosts.get(index).and_then(|host| host.previous_files.as_ref());
-    previous.map(PreviousFiles::paths).unwrap_or_default()
+    previous.map_or_default(PreviousFiles::paths)
 }
 
 /// Returns the servers whose settings must match those of the host at `index`.

@@ -21,10 +21,10 @@ pub(super) fn is_ignored(rules: &str, path: &str, is_directory: bool) -> bool {
 }
 
 fn matches(rule: &str, path: &str, is_directory: bool) -> Option<bool> {
-    let glob = rule.strip_suffix('/').unwrap_or(rule);
+    let glob = rule.trim_suffix('/');
     let subject = if glob.contains('/') { path } else { path.rsplit('/').next()? };
     // Go negates a class with `^`, and takes `!` literally.
-    let glob = Some(glob.strip_prefix('/').unwrap_or(glob)).filter(|it| !it.contains("[!"))?;
+    let glob = Some(glob.trim_prefix('/')).filter(|it| !it.contains("[!"))?;
     let pattern = Pattern::new(&glob.replace("[^", "[!")).ok()?;
     let options = MatchOptions { require_literal_separator: true, ..MatchOptions::new() };
     Some((is_directory || !rule.ends_with('/')) && pattern.matches_with(subject, options))

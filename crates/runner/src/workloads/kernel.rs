@@ -103,7 +103,7 @@ pub(super) fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
         let settings = check.settings(vars).map_err(|(variable, reason)| {
             let inventory = run.context.participation.map(|it| &it.envelope().inventory);
             let mark = inventory.and_then(|it| it.host(host.name)?.marks.get(variable));
-            let place = mark.map(|mark| format!("{mark}: ")).unwrap_or_default();
+            let place = mark.map_or_default(|mark| format!("{mark}: "));
             let message = format!("{place}`{variable}` of {}: {reason}", host.name);
             Failure::new(ExitCode::BadInput, run.context.masker.mask(&message))
                 .hint("correct or delete the entry; nothing was changed")

@@ -35,7 +35,7 @@ pub(super) fn build(dir: &Path) -> Result<(String, String), String> {
             };
             return Err(format!("`{program} {subcommand}` failed: {messages}{advice}"));
         }
-        let objects = String::from_utf8_lossy(&output.stdout).into_owned();
+        let objects = String::from_utf8_lossy_owned(output.stdout);
         if objects.contains(ENCODED_VAULT_HEADER) {
             let reason =
                 "kustomize cannot decrypt a vault: list the Secret as a manifest of its own";

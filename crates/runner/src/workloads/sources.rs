@@ -109,7 +109,7 @@ pub(super) fn render(
 ) -> Result<RenderedText, String> {
     let rendered = engine.render(&template.text, vars).map_err(|error| {
         let error = file_error(error, template.secret);
-        let (name, line) = (path.display(), error.line.map(|line| format!(":{line}")).unwrap_or_default());
+        let (name, line) = (path.display(), error.line.map_or_default(|line| format!(":{line}")));
         format!("{name}{line}: {error}; if the file is not a template, list it as `{{src: …, template: false}}`")
     })?;
     if let Some(trace) = vars.outside().and_then(|context| context.trace()) {

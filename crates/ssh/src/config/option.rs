@@ -180,8 +180,8 @@ fn jump(command: &str) -> Option<String> {
     if needs_shell || (user.is_some() && host.contains('@')) {
         return None;
     }
-    let user = user.map(|user| format!("{user}@")).unwrap_or_default();
-    let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+    let user = user.map_or_default(|user| format!("{user}@"));
+    let port = port.map_or_default(|port| format!(":{port}"));
     Some(format!("{user}{host}{port}"))
 }
 

@@ -15,7 +15,7 @@ pub(super) fn split(line: &str) -> Result<Option<(String, Vec<String>)>, &'stati
     let keyword = keyword.trim_matches('"').to_ascii_lowercase();
     // `Port 22`, `Port=22` and `Port = 22` are the same.
     let rest = rest.trim_start_matches(BLANKS);
-    let rest = rest.strip_prefix('=').unwrap_or(rest);
+    let rest = rest.trim_prefix('=');
     if matches!(keyword.as_str(), "proxycommand" | "knownhostscommand") {
         // Quotes and comments belong to the command.
         return Ok(Some((keyword, vec![rest.trim_start_matches(BLANKS).to_owned()])));

@@ -72,7 +72,7 @@ pub(super) fn hashed(name: &str, salt: &[u8; SALT_BYTES]) -> String {
         mac.finalize().into_bytes()
     });
     // HMAC takes keys of any length.
-    let hash = mac.map(|hash| STANDARD.encode(hash)).unwrap_or_default();
+    let hash = mac.map_or_default(|hash| STANDARD.encode(hash));
     format!("|1|{}|{hash}", STANDARD.encode(salt))
 }
 

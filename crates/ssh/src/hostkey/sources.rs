@@ -118,7 +118,7 @@ impl KnownHostsCommand {
         if !output.status.success() {
             return Err(failure(&output));
         }
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        Ok(String::from_utf8_lossy_owned(output.stdout))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests for each case of the host key decision table.
 
+use std::assert_matches;
 use std::path::Path;
 
 use russh::keys::{Algorithm, EcdsaCurve, PrivateKey};
@@ -151,7 +152,7 @@ fn mode_decides_on_new_and_changed_keys() {
     let refused = keys_in(dir.path(), HostKeyMode::Yes).check("host", 22, &key).unwrap_err();
     assert!(refused.to_string().starts_with("the key of host is not known: SHA256:"));
     let new = keys_in(dir.path(), HostKeyMode::AcceptNew);
-    assert!(matches!(new.check("host", 22, &key), Ok(KeyAcceptance::Learned { .. })));
+    assert_matches!(new.check("host", 22, &key), Ok(KeyAcceptance::Learned { .. }));
     assert_eq!(new.check("host", 22, &key), Ok(KeyAcceptance::Known));
     assert_eq!(
         keys_in(dir.path(), HostKeyMode::Yes).check("host", 22, &key),
@@ -164,7 +165,7 @@ fn mode_decides_on_new_and_changed_keys() {
     assert_eq!(message.matches("SHA256:").count(), 2, "{message}");
     assert!(hint.unwrap().starts_with("if the host was rebuilt: ssh-keygen -R 'host' -f"));
     let off = keys_in(dir.path(), HostKeyMode::Off);
-    assert!(matches!(off.check("host", 22, &other), Ok(KeyAcceptance::Unchecked { .. })));
+    assert_matches!(off.check("host", 22, &other), Ok(KeyAcceptance::Unchecked { .. }));
 }
 
 #[test]

@@ -131,7 +131,8 @@ impl Handler for Client {
     ) -> Result<(), Self::Error> {
         // Without strict key exchange, this cipher lets an attacker remove messages undetected
         // (CVE-2023-48795, "Terrapin").
-        if names.cipher == cipher::CHACHA20_POLY1305 && !names.strict_kex() {
+        let ciphers = [names.client_cipher, names.server_cipher];
+        if ciphers.contains(&cipher::CHACHA20_POLY1305) && !names.strict_kex() {
             return Err(ClientError::Remote(RemoteError::Unreachable {
                 message: format!(
                     "{}: the server offers {} without strict key exchange (CVE-2023-48795)",
@@ -250,14 +251,13 @@ async fn config(key: &HostKeyIdentity) -> Result<Config, RemoteError> {
         cipher: Cow::Borrowed(&CIPHERS),
         ..Preferred::DEFAULT
     };
-    Ok(Config {
-        preferred,
-        keepalive_interval: Some(KEEPALIVE_INTERVAL),
-        keepalive_max: KEEPALIVE_MAX,
-        inactivity_timeout: None,
-        nodelay: true,
-        ..Config::default()
-    })
+    let mut config = Config::default();
+    config.preferred = preferred;
+    config.keepalive_interval = Some(KEEPALIVE_INTERVAL);
+    config.keepalive_max = KEEPALIVE_MAX;
+    config.inactivity_timeout = None;
+    config.nodelay = true;
+    Ok(config)
 }
 
 /// Builds the error for a server that sent something other than the SSH version line and

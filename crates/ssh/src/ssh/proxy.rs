@@ -174,7 +174,7 @@ impl ProxyStderr {
         loop {
             sleep(RELAY_INTERVAL).await;
             let text = self.captured.borrow().text();
-            let new = text.strip_prefix(&shown).unwrap_or(&text).trim_start_matches("; ");
+            let new = text.trim_prefix(&shown).trim_start_matches("; ");
             if !new.is_empty() {
                 progress(Progress::Warning(format!("{} printed: {new}", self.label)));
             }

@@ -376,6 +376,8 @@ impl<R: Iterator<Item = Result<Record, StateReplaced>>> Iterator for BatchSplitt
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn records(count: usize, bytes: usize) -> Vec<Record> {
@@ -428,7 +430,7 @@ mod tests {
         let records = [Ok(records(1, 1).remove(0)), Err(StateReplaced)].into_iter();
         let mut portions =
             BatchSplitter { records, reset: false, mark: Some(CheckpointMark::default()) };
-        assert!(matches!(portions.next(), Some(Err(CheckpointError::Interrupted(_)))));
+        assert_matches!(portions.next(), Some(Err(CheckpointError::Interrupted(_))));
         assert!(portions.next().is_none());
     }
 }

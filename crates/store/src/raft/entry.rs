@@ -3,7 +3,10 @@
 //! An entry consists of the term (u64, little endian), a tag and the payload: empty for a blank
 //! entry, the encoded command, or a membership in postcard format. The index is stored separately.
 
+use std::convert::Infallible;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 
 use super::types::{Entry, LeaderTerm, LogId, Membership, Payload, Proposal};
 
@@ -20,7 +23,9 @@ pub(crate) enum EntryError {
     #[error("log entry type tag {0} is not known to this version of k3sup-rs")]
     Tag(u8),
     #[error("cannot decode a membership in the log: {0}")]
-    Membership(#[from] postcard::Error),
+    Membership(#[from] DeserializerError<UnexpectedEnd, Infallible>),
+    #[error("cannot encode a membership: {0}")]
+    Encode(#[from] SerializerError<Infallible, Infallible>),
 }
 
 impl From<EntryError> for std::io::Error {
@@ -42,9 +47,7 @@ impl EncodedEntry {
         let (tag, payload) = match &entry.payload {
             Payload::Blank => (BLANK, Bytes::new()),
             Payload::Normal(proposal) => (COMMAND, proposal.0.clone()),
-            Payload::Membership(membership) => {
-                (MEMBERSHIP, postcard::to_stdvec(membership)?.into())
-            }
+            Payload::Membership(membership) => (MEMBERSHIP, postcard::to_vec(membership)?.into()),
         };
         Ok(Self { term, tag, payload })
     }

@@ -19,7 +19,7 @@ const TICK: Duration = Duration::from_millis(250);
 
 /// A learner awaiting promotion is removed if it makes no progress for this long (K3s
 /// `pkg/etcd/etcd.go`, `learnerMaxStallTime`).
-const STALL_MAX: Duration = Duration::from_secs(5 * 60);
+const STALL_MAX: Duration = Duration::from_mins(5);
 
 /// Each learner's matched index and the time at which it last advanced.
 type Progress = HashMap<MemberId, (u64, Instant)>;

@@ -198,7 +198,7 @@ pub(crate) fn decode_purged(bytes: &[u8]) -> io::Result<LogId> {
 }
 
 fn to_bytes<T: serde::Serialize>(value: &T) -> io::Result<Bytes> {
-    Ok(postcard::to_stdvec(value).map_err(io::Error::other)?.into())
+    Ok(postcard::to_vec(value).map_err(io::Error::other)?.into())
 }
 
 fn from_bytes<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {

@@ -50,7 +50,7 @@ impl RaftMetadata {
 
     /// Encodes the metadata for storage in the state.
     pub(crate) fn encode(&self) -> io::Result<Bytes> {
-        Ok(postcard::to_stdvec(self).map_err(io::Error::other)?.into())
+        Ok(postcard::to_vec(self).map_err(io::Error::other)?.into())
     }
 
     /// Applies a new membership and records the members that it removes.

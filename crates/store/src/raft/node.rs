@@ -46,7 +46,7 @@ const LINK_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 const WAL_CACHE_BYTES: usize = 0;
 
 /// The time a caller waits for a snapshot to be written.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The listen backlog for peer connections.
 const BACKLOG: u32 = 1024;
@@ -200,7 +200,7 @@ impl RaftNode {
         });
         shared.status.send_modify(|status| status.id = shared.id);
         let mut tasks = spawn_tasks(&shared, listeners, proposal_queue);
-        let checkpoint = updater.as_ref().map(CheckpointUpdater::handle).unwrap_or_default();
+        let checkpoint = updater.as_ref().map_or_default(CheckpointUpdater::handle);
         if let Some(updater) = updater {
             tasks.push(AbortOnDropHandle::new(tokio::spawn(updater.run())));
         }

@@ -78,7 +78,7 @@ impl Credentials {
 fn token(metadata: &MetadataMap) -> Option<String> {
     let header_value = metadata.get("token").or_else(|| metadata.get("authorization"))?;
     let header_value = header_value.to_str().unwrap_or_default();
-    Some(header_value.strip_prefix("Bearer ").unwrap_or(header_value).to_owned())
+    Some(header_value.trim_prefix("Bearer ").to_owned())
 }
 
 /// Hashes a token for storage, so that it cannot be recovered from a member's log or memory.

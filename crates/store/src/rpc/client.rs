@@ -176,7 +176,7 @@ fn tls_config(files: &TlsFiles) -> Result<ClientConfig, ClientError> {
     }
     let key = PrivateKeyDer::from_pem_file(&files.key)
         .map_err(|error| file_error(&files.key, error.to_string()))?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = k3sup_rs_core::pki::tls::provider();
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| file_error(&files.ca, error.to_string()))?

@@ -63,7 +63,7 @@ impl std::fmt::Display for ClusterVersion {
 
 /// Returns the cluster version as etcd reports it: the members' version with patch number 0.
 pub(crate) fn cluster_version() -> String {
-    ClusterVersion::parse(ETCD_API_VERSION).map(|version| version.to_string()).unwrap_or_default()
+    ClusterVersion::parse(ETCD_API_VERSION).map_or_default(|version| version.to_string())
 }
 
 impl Member {
@@ -106,8 +106,7 @@ impl Member {
         pb::DowngradeInfo {
             enabled: target.is_some(),
             target_version: target
-                .map(|target| String::from_utf8_lossy(&target).into_owned())
-                .unwrap_or_default(),
+                .map_or_default(|target| String::from_utf8_lossy(&target).into_owned()),
         }
     }
 

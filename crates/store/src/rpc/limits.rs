@@ -23,7 +23,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The minimum interval between a client's pings if the option is 0, as in gRPC's Go server
 /// (`defaultServerKeepalivePolicyMinTime`).
-const PING_INTERVAL_IF_ZERO: Duration = Duration::from_secs(5 * 60);
+const PING_INTERVAL_IF_ZERO: Duration = Duration::from_mins(5);
 
 /// The configurable limits on clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl Default for Limits {
             txn_ops: TXN_OPS_MAX,
             request_bytes: REQUEST_BYTES_MAX,
             streams: STREAMS_DEFAULT,
-            keepalive_interval: Duration::from_secs(2 * 60 * 60),
+            keepalive_interval: Duration::from_hours(2),
             keepalive_timeout: Duration::from_secs(20),
             ping_interval: PING_INTERVAL,
         }

@@ -55,7 +55,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             election_timeout: Duration::from_secs(1),
-            progress_notify_interval: Duration::from_secs(10 * 60),
+            progress_notify_interval: Duration::from_mins(10),
             quota_bytes: QUOTA_BYTES_DEFAULT,
             limits: Limits::default(),
         }

@@ -10,7 +10,7 @@ use super::frames::{FLAG_END_STREAM_OR_ACK, FrameHeader, kind};
 /// The number of strikes (pings that arrive too soon after the previous one) that are tolerated.
 const STRIKES_MAX: u32 = 2;
 /// The minimum interval between pings when no call is active.
-const IDLE_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
+const IDLE_INTERVAL: Duration = Duration::from_hours(2);
 const ENHANCE_YOUR_CALM: u32 = 11;
 
 /// Tracks a client's pings and decides when they are too frequent.

@@ -101,7 +101,7 @@ fn freeze(testbed: &mut Testbed, host: &str, program: &str) {
     let node = format!("$(systemctl show -P MainPID {})", testbed.platform.service(host));
     let script = format!("kill -STOP $(pgrep -x {program} -P {node})");
     let error = || format!("{program} does not run on {host}");
-    testbed.eventually(|it| it.succeeds(host, &script).then_some(()).ok_or_else(error));
+    testbed.eventually(|it| it.succeeds(host, &script).ok_or_else(error));
 }
 
 fn has_no_frozen_process(testbed: &Testbed, host: &str) -> bool {

@@ -50,7 +50,7 @@ impl fmt::Display for Endpoint<'_> {
 
 /// Removes the brackets around an IPv6 address.
 pub(super) fn without_brackets(text: &str) -> &str {
-    let inner = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let inner = text.strip_circumfix('[', ']');
     inner.filter(|inner| inner.parse::<Ipv6Addr>().is_ok()).unwrap_or(text)
 }
 
@@ -64,7 +64,7 @@ pub(super) fn is_host(text: &str) -> bool {
     };
     // Such as 192.0.2.300 or 10.0.1.
     let is_mistyped_ip = text.contains('.') && text.chars().all(|c| c.is_ascii_digit() || c == '.');
-    let name = text.strip_suffix('.').unwrap_or(text);
+    let name = text.trim_suffix('.');
     text.parse::<IpAddr>().is_ok()
         || (!is_mistyped_ip && name.len() <= 253 && name.split('.').all(is_label))
 }

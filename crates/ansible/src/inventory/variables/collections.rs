@@ -299,7 +299,7 @@ fn taint_from_fields(input: &Input<'_>) -> Option<String> {
     let field = |name: &str| entries.iter().find(|(key, ..)| *key == name)?.2.text();
     let (key, effect, value) = (field("key")?, field("effect")?, field("value"));
     let has_no_other_keys = entries.len() == 2 + usize::from(value.is_some());
-    let value = value.map(|value| format!("={value}")).unwrap_or_default();
+    let value = value.map_or_default(|value| format!("={value}"));
     has_no_other_keys.then(|| format!("{key}{value}:{effect}"))
 }
 

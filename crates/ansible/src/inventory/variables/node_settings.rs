@@ -75,7 +75,7 @@ impl Normalizer<'_> {
         self.is_verbatim = true;
         let mut settings = Map::new();
         for (key, mark, value) in input.entries() {
-            let name = key.strip_suffix('+').unwrap_or(key);
+            let name = key.trim_suffix('+');
             if !self.check_setting_name(input, name, &mark) {
                 continue;
             }

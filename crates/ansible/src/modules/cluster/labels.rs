@@ -143,6 +143,8 @@ fn attributes_match(current: &str, wanted: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use k3sup_rs_cluster::protocol::{Facts, Output, PathFacts, PathKind, Read, ReadResult};
     use serde_json::json;
 
@@ -213,7 +215,7 @@ mod tests {
             let input = input(json!({ "src": "/a.tar", "dest": "/opt", "copy": false, key: "x" }));
             crate::modules::argument_audit::record("unarchive", &input.args);
             let result = plan(crate::modules::find("unarchive").unwrap(), &input, &host_state);
-            assert!(matches!(result, Err(PlanError::Failed(why)) if why.contains("`recurse`")));
+            assert_matches!(result, Err(PlanError::Failed(why)) if why.contains("`recurse`"));
         }
     }
 

@@ -200,7 +200,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             ));
         }
         State::Absent => {
-            let members = view.as_ref().map(|view| view.members.as_slice()).unwrap_or_default();
+            let members = view.as_ref().map_or_default(|view| view.members.as_slice());
             let node_members = members.iter().filter(|member| {
                 args.node.as_deref().is_some_and(|node| belongs_to_node(member, node))
             });

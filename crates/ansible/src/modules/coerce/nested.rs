@@ -23,7 +23,7 @@ pub(in crate::modules) struct Error {
 impl Error {
     /// Returns the path of the value, such as `rules[0].port`, unless it is the outermost one.
     pub(in crate::modules) fn path(&self) -> Option<&str> {
-        (!self.path.is_empty()).then(|| self.path.strip_prefix('.').unwrap_or(&self.path))
+        (!self.path.is_empty()).then(|| self.path.trim_prefix('.'))
     }
 
     fn at_key(self, key: &str) -> Self {

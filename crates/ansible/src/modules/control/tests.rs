@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use k3sup_rs_cluster::protocol::Change;
 use serde_json::json;
 
@@ -45,7 +47,7 @@ fn command_and_shell_arguments() {
         ],
     );
     let plan = host.plan("command", &json!({"cmd": "echo $A", "expand_argument_vars": false}));
-    assert!(matches!(&plan.changes[..], [Change::Run(run)] if !run.expand));
+    assert_matches!(&plan.changes[..], [Change::Run(run)] if !run.expand);
     for module in ["shell", "raw"] {
         host.assert_plans(
             module,

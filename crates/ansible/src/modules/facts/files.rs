@@ -146,9 +146,7 @@ fn lsb(facts: &Facts) -> Json {
 
 /// Returns the names of the block devices directly under `directory`.
 fn block_devices_in<'a>(files: &'a Files, directory: &'a str) -> impl Iterator<Item = &'a str> {
-    let name = move |path: &'a String| {
-        path.strip_prefix(directory)?.strip_prefix('/')?.strip_suffix("/size")
-    };
+    let name = move |path: &'a String| path.strip_prefix(directory)?.strip_circumfix('/', "/size");
     files.keys().filter_map(name).filter(|name| !name.contains('/'))
 }
 

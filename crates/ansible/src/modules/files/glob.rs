@@ -15,7 +15,7 @@ pub(crate) fn glob_body(glob: &str, any: &str) -> String {
             '?' => out.push_str(any),
             '[' => {
                 let after = rest.as_str();
-                let first = after.strip_prefix('!').unwrap_or(after);
+                let first = after.trim_prefix('!');
                 // The first character of a set may be a literal closing bracket.
                 let end = first.char_indices().skip(1).find(|(_, c)| *c == ']');
                 let Some((end, _)) = end else {

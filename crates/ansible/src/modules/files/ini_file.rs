@@ -101,7 +101,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     }
     let before = editable.content.as_deref().unwrap_or_default();
     // A byte order mark would hide the first section's header.
-    let before = before.strip_prefix('\u{feff}').unwrap_or(before);
+    let before = before.trim_prefix('\u{feff}');
     let (after, message) = apply_edit(before, &args, values);
     let after = (after != before).then_some(after);
     if after.is_some() && !args.follow && editable.path != path {

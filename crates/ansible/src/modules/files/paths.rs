@@ -224,6 +224,8 @@ pub(crate) fn file_name(path: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use k3sup_rs_cluster::protocol::{Facts, ReadResult, UserFacts};
 
     use super::*;
@@ -272,7 +274,7 @@ mod tests {
             assert_eq!(host_state.expand_path(input, path).unwrap(), full, "{path}");
         }
         assert_eq!(host_state.expand_login_path(&login, "~/a").unwrap(), "/home/ada/a");
-        assert!(matches!(host_state.expand_path(&login, "~eve/x"), Err(PlanError::Failed(_))));
+        assert_matches!(host_state.expand_path(&login, "~eve/x"), Err(PlanError::Failed(_)));
         assert_eq!((parent("/a/b/"), parent("/a"), file_name("/a/b/")), ("/a", "/", "b"));
     }
 }

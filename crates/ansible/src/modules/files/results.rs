@@ -11,7 +11,7 @@ impl ModulePlan {
     /// `mode`, `size` and `state`. Call it last, and conclude with [`conclude_path`].
     pub(crate) fn report_path(&mut self, input: &ModuleInput, host_state: &HostState, path: &str) {
         if self.changes.is_empty() {
-            self.result.extend(host_state.peek_path(path).map(path_fields).unwrap_or_default());
+            self.result.extend(host_state.peek_path(path).map_or_default(path_fields));
         } else if input.is_registered && !input.check {
             self.changes.push(Change::Inspect { path: path.to_owned() });
         }

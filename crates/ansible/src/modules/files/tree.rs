@@ -258,7 +258,7 @@ fn plan_deletions(
     let kept = source.entries.iter().map(|(name, _)| name).chain(protected);
     let kept: BTreeSet<&Path> = kept.flat_map(|name| Path::new(name).ancestors()).collect();
     for name in existing_paths.keys().map(Path::new) {
-        let is_topmost = |parent: &Path| parent.as_os_str().is_empty() || kept.contains(parent);
+        let is_topmost = |parent: &Path| parent.is_empty() || kept.contains(parent);
         if !kept.contains(name) && name.parent().is_some_and(is_topmost) {
             let path = join(dest, &name.to_string_lossy());
             let reason = format!("{path} is not in the source");

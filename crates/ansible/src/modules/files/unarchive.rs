@@ -167,7 +167,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let archive = archive(input, host_state, &args, &dest)?;
     let remove_archive = if archive.transfer.is_some() { "1" } else { "0" };
     let list = if args.list_files { "1" } else { "0" };
-    let group = attributes.group().map(|group| format!(":{group}")).unwrap_or_default();
+    let group = attributes.group().map_or_default(|group| format!(":{group}"));
     let owner = format!("{}{group}", attributes.owner().unwrap_or_default());
     let mode = match input.args.get("mode") {
         Some(Json::String(mode)) if mode != "preserve" => mode.clone(),

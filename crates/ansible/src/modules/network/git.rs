@@ -190,7 +190,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     };
     let flag = |enabled: bool| if enabled { "1" } else { "0" };
     let depth = args.depth.filter(|depth| *depth > 0);
-    let depth = depth.map(|depth| depth.to_string()).unwrap_or_default();
+    let depth = depth.map_or_default(|depth| depth.to_string());
     // For a plain path, git ignores `--depth` and makes hard links to the source's objects.
     let repo = match args.repo.chars().next() {
         Some('/' | '~') => format!("file://{}", host_state.expand_user(input, &args.repo)?),

@@ -17,7 +17,7 @@ impl DpkgPackage {
     /// Returns whether the package has `status` and matches `wanted`, a name with an optional
     /// architecture and version.
     pub(super) fn matches(&self, wanted: &str, status: &str) -> bool {
-        let (name, version) = wanted.split_once('=').map_or((wanted, "*"), |pair| pair);
+        let (name, version) = wanted.split_once('=').unwrap_or((wanted, "*"));
         let (name, architecture) = name.split_once(':').map_or((name, None), |(a, b)| (a, Some(b)));
         self.status == status
             && wildcard_matches(name, &self.name)

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use k3sup_rs_cluster::protocol::Change;
 use serde_json::{Value as Json, json};
 
@@ -320,11 +322,9 @@ fn yum_repository_arguments_and_results() {
     );
     let in_place = input(with("unsafe_writes", "yes"));
     let plan = complete_plan_with("yum_repository", &in_place, |read| host.answer(read)).unwrap();
-    assert!(matches!(plan.changes.last(), Some(Change::PutFileOrOverwrite(_))));
+    assert_matches!(plan.changes.last(), Some(Change::PutFileOrOverwrite(_)));
     let changes = host.plan("yum_repository", &with("group", "ops")).changes;
-    assert!(
-        matches!(changes.last(), Some(Change::PutFile { group: Some(group), .. }) if group == "ops")
-    );
+    assert_matches!(changes.last(), Some(Change::PutFile { group: Some(group), .. }) if group == "ops");
     assert_fields(
         &host.result("yum_repository", &absent, &[]),
         &json!({"repo": "epel", "state": "absent"}),

@@ -100,7 +100,7 @@ impl Args {
             None => self.times().join(" "),
         };
         let user = self.user.as_ref().filter(|_| self.cron_file.is_some());
-        let user = user.map(|user| format!("{user} ")).unwrap_or_default();
+        let user = user.map_or_default(|user| format!("{user} "));
         let job = self.job.as_deref().unwrap_or_default().trim_matches(['\r', '\n']);
         format!("{}{times} {user}{job}", if self.disabled { "#" } else { "" })
     }

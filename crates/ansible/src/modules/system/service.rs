@@ -90,7 +90,7 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
 }
 
 fn unit_name(name: &str) -> String {
-    name.strip_suffix(".service").unwrap_or(name).to_owned()
+    name.trim_suffix(".service").to_owned()
 }
 
 fn observe_unit(args: &Map<String, Json>) -> Vec<Read> {

@@ -31,8 +31,7 @@ fn longest_gap_minutes(schedule: &str) -> Result<i64, Error> {
         .take(OCCURRENCES_MAX)
         .take_while(|time| *time < end);
     let times: Vec<DateTime<Utc>> = times.collect();
-    let gaps =
-        times.windows(2).filter_map(|pair| Some((*pair.last()? - *pair.first()?).num_minutes()));
+    let gaps = times.array_windows().map(|[time, next]| (*next - *time).num_minutes());
     gaps.max().ok_or_else(|| schedule_error("it fires only once"))
 }
 

@@ -46,7 +46,7 @@ const DECISIONS: &[(&str, Filter)] = &[
     ("missing_mount", |path, args| {
         let (table, mounts) = (args.required_text("fstab")?, args.required_text("mounts")?);
         let point = fstab::missing_mount(&table, &mounts, Path::new(&text_of(path)?));
-        Ok(point.map(|it| it.display().to_string()).unwrap_or_default().into())
+        Ok(point.map_or_default(|it| it.display().to_string()).into())
     }),
     ("is_passwd_modified", |passwd, args| {
         let ipsec_psk = parse(&args.required("ipsec_psk")?)?;

@@ -91,7 +91,7 @@ fn extreme(list: &Value, args: &mut FilterArgs, wanted: Ordering) -> Result<Valu
             _ => best = Some((key, item)),
         }
     }
-    Ok(best.map(|(_, item)| item).unwrap_or_default())
+    Ok(best.map_or_default(|(_, item)| item))
 }
 
 fn groupby(list: &Value, args: &mut FilterArgs) -> Result<Value, Error> {

@@ -44,11 +44,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         } else {
             context.working_directory()
         };
-        Ok(files
-            .map(|path| {
-                Value::from(path.strip_prefix(&base).unwrap_or(&path).display().to_string())
-            })
-            .collect())
+        Ok(files.map(|path| Value::from(path.trim_prefix(&base).display().to_string())).collect())
     });
     add_filter(env, "win_basename", |path, _| {
         let path = string_of(path)?;

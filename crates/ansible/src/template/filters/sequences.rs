@@ -33,7 +33,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "list", |value, _| items_of(value).map(Value::from));
     add_filter(env, "first", |value, _| minijinja::filters::first(value));
     add_filter(env, "last", |value, _| match value.as_str() {
-        Some(text) => Ok(text.chars().last().map(Value::from).unwrap_or_default()),
+        Some(text) => Ok(text.chars().last().map_or_default(Value::from)),
         None => Ok(items_of(value)?.pop().unwrap_or_default()),
     });
     add_filter(env, "reverse", |value, _| match value.as_str() {

@@ -72,7 +72,7 @@ fn url_decode(text: &str) -> String {
             index += 1;
         }
     }
-    String::from_utf8_lossy(&out).into_owned()
+    String::from_utf8_lossy_owned(out)
 }
 
 /// The components of a URL, as Python's `urlsplit` finds them.

@@ -127,7 +127,7 @@ pub(super) fn config(call: &LookupCall<'_>) -> Result<Vec<Value>, Error> {
 /// or `ansible_user` for the `remote_user` of `ssh`.
 fn plugin_variable(call: &LookupCall<'_>, plugin: &str, option: &str) -> Option<(Value, String)> {
     let generic = if option == "remote_user" { "user" } else { option };
-    let specific = generic.strip_prefix("become_").unwrap_or(generic);
+    let specific = generic.trim_prefix("become_");
     [format!("ansible_{plugin}_{specific}"), format!("ansible_{generic}")]
         .into_iter()
         .find_map(|name| Some((call.scope.look_up(&name)?, format!("var: {name}"))))

@@ -93,7 +93,7 @@ impl LookupOptions {
 
     /// Returns an integer. A division such as `6 / 2` yields a float, which is accepted if whole.
     pub(super) fn integer(&self, name: &str) -> Result<Option<i64>, Error> {
-        self.parsed(name, "an integer", |text| text.strip_suffix(".0").unwrap_or(text).parse().ok())
+        self.parsed(name, "an integer", |text| text.trim_suffix(".0").parse().ok())
     }
 
     /// Returns one of `choices`, by default the first.

@@ -81,7 +81,7 @@ impl StoredPassword {
 /// are valid.
 fn load_or_create(path: &str, options: &LookupOptions) -> Result<String, Error> {
     let context = lookup_context()?;
-    let file = Some(Path::new(path)).filter(|_| path != "/dev/null");
+    let file = (path != "/dev/null").then_some(Path::new(path));
     let bytes = file.map(|file| context.read(file)).transpose().map_err(invalid)?.flatten();
     let text = bytes.map(String::from_utf8).transpose();
     let text = text.map_err(|_| invalid(format!("{path} is not UTF-8 text")))?;

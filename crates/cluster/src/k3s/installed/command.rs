@@ -78,12 +78,12 @@ impl<'a> CommandLine<'a> {
 
     /// Returns the program, without systemd's special prefixes (systemd.service(5)).
     pub(super) fn program(&self) -> &str {
-        let first = self.words.first().map(|word| word.text.as_str()).unwrap_or_default();
+        let first = self.words.first().map_or_default(|word| word.text.as_str());
         first.trim_start_matches(['-', '@', ':', '+', '!'])
     }
 
     pub(super) fn subcommand(&self) -> &str {
-        self.words.get(1).map(|word| word.text.as_str()).unwrap_or_default()
+        self.words.get(1).map_or_default(|word| word.text.as_str())
     }
 
     /// Returns the words that are `NAME=value` assignments, as in `Environment=`.
@@ -102,7 +102,7 @@ impl<'a> CommandLine<'a> {
             let first = index;
             index += 1;
             let Some(name) = word.text.strip_prefix('-') else { continue };
-            let name = name.strip_prefix('-').unwrap_or(name);
+            let name = name.trim_prefix('-');
             let (name, inline_value) =
                 name.split_once('=').map_or((name, None), |(a, b)| (a, Some(b)));
             let name =

@@ -7,7 +7,7 @@ use super::command::CommandLine;
 /// Parses an environment file as described in systemd.exec(5).
 pub fn parse_environment(text: &str) -> BTreeMap<String, String> {
     let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
-    let lines = lines.map(|line| line.strip_prefix("export ").unwrap_or(line));
+    let lines = lines.map(|line| line.trim_prefix("export "));
     lines.flat_map(|line| CommandLine::from_arguments(line).pairs()).collect()
 }
 

@@ -89,9 +89,9 @@ pub fn as_config(settings: &Settings) -> Map<String, Json> {
 /// certificate names only need to be present; extra values are allowed.
 pub fn changes(wanted: &Map<String, Json>, settings: &Settings) -> Map<String, Json> {
     let change = |(key, value): (&String, &Json)| {
-        let name = key.strip_suffix('+').unwrap_or(key);
+        let name = key.trim_suffix('+');
         let desired = canonical(name, &to_arguments(value));
-        let current = settings.get(name).map(|values| canonical(name, values)).unwrap_or_default();
+        let current = settings.get(name).map_or_default(|values| canonical(name, values));
         if !key.ends_with('+') && name != TLS_SAN {
             return (desired != current).then(|| (key.clone(), value.clone()));
         }

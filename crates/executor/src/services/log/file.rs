@@ -171,7 +171,7 @@ mod tests {
         let old = "2001-01-01T00:00:00Z  INFO old";
         fs::write(&file, format!("{old}\ncontinued\n{old}\nerror: bad flag\n")).unwrap();
         let mut query = query(file.path());
-        query.age_max = Some(Duration::from_secs(86_400));
+        query.age_max = Some(Duration::from_hours(24));
         assert_eq!(next(&mut query).await, "error: bad flag");
     }
 

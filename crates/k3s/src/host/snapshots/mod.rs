@@ -174,7 +174,7 @@ async fn execute(
     let argv = command.into_iter().chain(arguments).collect();
     let spec = CommandSpec { argv, env, timeout_ms: TIMEOUT_MS, ..CommandSpec::default() };
     let output = commands::run(&spec).await?;
-    let mut text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let mut text = String::from_utf8_lossy_owned([output.stdout, output.stderr].concat());
     if output.timed_out {
         text.push_str("\n`k3s etcd-snapshot` timed out");
     }

@@ -77,7 +77,7 @@ fn local_status(
     let last_unix_s = newest.map(|name| name.unix_s);
     let due = due_after(last_unix_s.unwrap_or(0).max(joined_s));
     ServerSnapshotStatus {
-        schedule: schedule.as_ref().map(Schedule::to_string).unwrap_or_default(),
+        schedule: schedule.as_ref().map_or_default(Schedule::to_string),
         last: newest.map(SnapshotName::to_string),
         last_unix_s,
         next_unix_s: due.filter(|due| *due > now_s).or_else(|| due_after(now_s)),

@@ -243,11 +243,8 @@ impl<'a> Helm<'a> {
         let output = output.map_err(failed)?;
         let stderr = String::from_utf8_lossy(&output.stderr);
         if output.status.success() {
-            let warnings = release.map(|it| masking::warnings(&stderr, it)).unwrap_or_default();
-            return Ok(Output {
-                stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-                warnings,
-            });
+            let warnings = release.map_or_default(|it| masking::warnings(&stderr, it));
+            return Ok(Output { stdout: String::from_utf8_lossy_owned(output.stdout), warnings });
         }
         let message = masking::error_message(&stderr, release);
         Err(ApiError::other(format!("Helm failed ({}): {message}", output.status)))

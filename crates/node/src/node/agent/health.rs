@@ -134,7 +134,7 @@ async fn cluster_view(shared: &AgentState, query: StatusQuery) -> ClusterView {
         node_name: shared.config.node.name.clone(),
         ready: readiness.is_ok(),
         not_ready_reason: readiness.err(),
-        ca_hash: split(&shared.ca.lock()).first().map(|ca| ca_hash(ca)).unwrap_or_default(),
+        ca_hash: split(&shared.ca.lock()).first().map_or_default(|ca| ca_hash(ca)),
         certificates: certificate.into_iter().collect(),
         kubernetes: shared.kubernetes.as_ref().map(|kubernetes| kubernetes.view(false)),
         ..server_view.unwrap_or_default()

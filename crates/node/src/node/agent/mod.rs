@@ -41,7 +41,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const STALE_AFTER: Duration = Duration::from_secs(20);
 
 /// The interval at which the certificate's expiry is checked.
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+const RENEWAL_INTERVAL: Duration = Duration::from_hours(24);
 
 /// A running agent.
 pub struct Agent {
@@ -386,7 +386,7 @@ fn connector(ca: &str, pair: &KeyPairPem) -> Result<Connector, Failure> {
 
 /// Returns the registration address, to which the saved server list belongs.
 fn url(config: &AgentConfig) -> String {
-    config.node.server.as_ref().map(ToString::to_string).unwrap_or_default()
+    config.node.server.as_ref().map_or_default(ToString::to_string)
 }
 
 /// Returns all addresses that the agent will listen on.

@@ -1,5 +1,7 @@
 //! Tests of the balancer with real sockets on dedicated loopback addresses.
 
+use std::assert_matches;
+
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
@@ -82,7 +84,7 @@ async fn one_server_is_active_until_it_dies_then_another_takes_over() {
     assert_eq!(first.read_u8().await.unwrap(), b'x');
     drop(a);
     // The connection to the dead server is closed, either by the server or by the health check.
-    assert!(matches!(first.read(&mut [0; 8]).await, Ok(0) | Err(_)));
+    assert_matches!(first.read(&mut [0; 8]).await, Ok(0) | Err(_));
     loop {
         if let Some((_, name)) = connect(address).await {
             assert_eq!(name, "127.79.1.12");
@@ -118,7 +120,7 @@ async fn a_server_that_leaves_the_list_loses_its_connections() {
     pool.set_servers(&[]);
     assert_eq!(pool.servers(), ["127.79.4.11"], "an empty list is ignored");
     pool.set_servers(&["127.79.4.12".to_owned()]);
-    assert!(matches!(stream.read(&mut [0; 8]).await, Ok(0) | Err(_)));
+    assert_matches!(stream.read(&mut [0; 8]).await, Ok(0) | Err(_));
     assert_eq!(connect(balancer.addresses()[0]).await.unwrap().1, "127.79.4.12");
 }
 

@@ -38,7 +38,7 @@ impl Default for EtcdArgs {
             election_timeout: Duration::from_secs(1),
             snapshot_count: 10_000,
             quota_bytes: QUOTA_BYTES_DEFAULT,
-            progress_notify_interval: Duration::from_secs(10 * 60),
+            progress_notify_interval: Duration::from_mins(10),
             limits: Limits::default(),
         }
     }

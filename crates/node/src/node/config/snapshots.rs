@@ -154,7 +154,7 @@ impl S3Config {
         });
         let retention = reader.count("etcd-s3-retention").or(local_retention);
         let secret = |reader: &ConfigValueReader<'_>, name: &str| {
-            WireSecret(reader.string(name).map(Secret::new).unwrap_or_default())
+            WireSecret(reader.string(name).map_or_default(Secret::new))
         };
         let config = Self {
             endpoint: text(reader, "etcd-s3-endpoint", &default.endpoint),

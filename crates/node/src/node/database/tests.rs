@@ -1,6 +1,7 @@
 //! Tests that the state round-trips through etcd's database format, and that corruption is
 //! rejected.
 
+use std::assert_matches;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
@@ -188,12 +189,12 @@ fn trailing_hash_is_checked() {
     assert!(load(&file_of(&hashed)).is_ok());
     // Corrupt a byte that only the hash covers: the end of the last page.
     hashed[database.len() - 1] ^= 1;
-    assert!(matches!(load(&file_of(&hashed)), Err(DatabaseError::Hash)));
+    assert_matches!(load(&file_of(&hashed)), Err(DatabaseError::Hash));
     assert!(super::load(&file_of(&hashed), HashCheck::Skipped).is_ok());
     let copied = super::load(&file_of(&database), HashCheck::Needed);
-    assert!(matches!(copied, Err(DatabaseError::NoHash)));
+    assert_matches!(copied, Err(DatabaseError::NoHash));
     assert!(!body(&file_of(&database)).unwrap().is_hashed);
-    assert!(matches!(body(&file_of(&database[1..])), Err(DatabaseError::Size)));
+    assert_matches!(body(&file_of(&database[1..])), Err(DatabaseError::Size));
 }
 
 #[test]
@@ -253,7 +254,7 @@ fn what_etcd_would_not_write_is_refused() {
     let mut empty = Writer::new(tempfile::tempfile().unwrap()).unwrap();
     empty.bucket("other").unwrap();
     let refused = load(&empty.finish().unwrap()).map(|_| ());
-    assert!(matches!(refused, Err(DatabaseError::NoKeys)));
+    assert_matches!(refused, Err(DatabaseError::NoKeys));
 }
 
 #[test]

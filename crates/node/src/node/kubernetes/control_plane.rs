@@ -203,8 +203,7 @@ impl<'a> ControlPlane<'a> {
             files.write_pair("front-proxy", &self.front_proxy)?,
         );
         let public_keys = self.keys.service_account_public_keys()?;
-        let store =
-            self.server.listen(CLIENT_PORT).first().map(ToString::to_string).unwrap_or_default();
+        let store = self.server.listen(CLIENT_PORT).first().map_or_default(ToString::to_string);
         // Kubernetes refuses a loopback address as the endpoint of a Service.
         let reconciler = if self.server.advertise_address.is_loopback() { "none" } else { "lease" };
         let arguments = Arguments::default()

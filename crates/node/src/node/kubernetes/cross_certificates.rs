@@ -71,7 +71,7 @@ mod tests {
     fn accepts(ca: &Authority, serving: &KeyPairPem) -> bool {
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(tls::certificates(ca.certificate()).unwrap());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = k3sup_rs_core::pki::tls::provider();
         let verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().unwrap();
         let (chain, name) =
@@ -86,8 +86,8 @@ mod tests {
         tree.prepare().unwrap();
         let cas =
             [0, 1, 2, 3, 4, 5, 6].map(|number| Authority::create(&format!("ca{number}")).unwrap());
-        for pair in cas.windows(2) {
-            let certificate = pair[0].cross_sign(&pair[1]).unwrap();
+        for [old, new] in cas.array_windows() {
+            let certificate = old.cross_sign(new).unwrap();
             assert!(add(&tree, &certificate).unwrap() && !add(&tree, &certificate).unwrap());
         }
         let leaf = serving_leaf("api", vec!["api".to_owned()]);

@@ -137,7 +137,7 @@ impl ImageImporter {
             let mut result = self.import(&archive.0).await;
             // An interrupted import leaves a partial layer under a name that all archives share. The
             // next import fails on it, and discards it.
-            let error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
+            let error = result.as_ref().err().map_or_default(ToString::to_string);
             if PARTIAL_LAYER.iter().any(|part| error.contains(part)) {
                 result = self.import(&archive.0).await;
             }

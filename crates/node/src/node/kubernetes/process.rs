@@ -361,7 +361,7 @@ pub(super) async fn output(program: &Path, arguments: &[&str]) -> Result<String,
     let output = command.args(arguments).stdin(Stdio::null()).kill_on_drop(true).output().await;
     let output = output.map_err(|error| format!("cannot run {}: {error}", program.display()))?;
     if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        return Ok(String::from_utf8_lossy_owned(output.stdout));
     }
     let message = String::from_utf8_lossy(&output.stderr);
     Err(format!("`{} {}` failed: {}", program.display(), arguments.join(" "), message.trim()))

@@ -160,5 +160,5 @@ fn item(view: &SnapshotView) -> Json {
 /// Formats a time as K3s does.
 pub fn rfc3339(unix_s: u64) -> String {
     let time = i64::try_from(unix_s).ok().and_then(|s| chrono::DateTime::from_timestamp(s, 0));
-    time.map(|time| time.to_rfc3339_opts(chrono::SecondsFormat::Secs, true)).unwrap_or_default()
+    time.map_or_default(|time| time.to_rfc3339_opts(chrono::SecondsFormat::Secs, true))
 }

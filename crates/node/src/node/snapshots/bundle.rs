@@ -167,6 +167,7 @@ fn write_encrypted(
     Ok(file.sync_all()?)
 }
 
+#[expect(deprecated, reason = "X25519 is what `age-keygen` creates by default")]
 fn encryptor(key: &BundleCryptoKey) -> Result<Encryptor, BundleError> {
     match key {
         BundleCryptoKey::Passphrase(text) => {
@@ -294,7 +295,9 @@ fn copy(
 }
 
 #[cfg(test)]
+#[expect(deprecated, reason = "X25519 is what `age-keygen` creates by default")]
 mod tests {
+    use std::assert_matches;
     use std::os::unix::fs::PermissionsExt as _;
     use std::path::PathBuf;
 
@@ -339,7 +342,7 @@ mod tests {
         };
         for wrong in [keys(&other), BundleCryptoKey::Passphrase(Secret::new("x"))] {
             let error = open(&bundle, &wrong, |_| out.clone()).unwrap_err();
-            assert!(matches!(error, BundleError::Sealed(_)), "{error}");
+            assert_matches!(error, BundleError::Sealed(_));
             assert!(!out.exists());
         }
         let found = open(&bundle, &keys(&identity), |_| out.clone()).unwrap();
@@ -380,11 +383,11 @@ mod tests {
         let key = BundleCryptoKey::Keys(vec![Secret::new(
             identity.to_string().expose_secret().to_owned(),
         )]);
-        assert!(matches!(open(&bundle, &key, |_| out.clone()), Err(BundleError::Content(_))));
+        assert_matches!(open(&bundle, &key, |_| out.clone()), Err(BundleError::Content(_)));
         let newer = BundleManifest { format: 2, ..manifest() };
         std::fs::remove_file(&bundle).unwrap();
         seal(&bundle, &newer, &mut &*CONTENT, &recipient).unwrap();
-        assert!(matches!(open(&bundle, &key, |_| out.clone()), Err(BundleError::Newer(2))));
+        assert_matches!(open(&bundle, &key, |_| out.clone()), Err(BundleError::Newer(2)));
         assert!(!out.exists());
     }
 }

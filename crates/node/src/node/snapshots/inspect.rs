@@ -158,7 +158,7 @@ fn check_etcd(file: &File, view: &mut SnapshotView) -> Result<(), String> {
     view.keys = Some(summary.keys);
     view.bootstrap_keys = summary.bootstrap;
     view.k3s = summary.k3s;
-    view.cluster_id = summary.cluster.map(|id| format!("{id:x}")).unwrap_or_default();
+    view.cluster_id = summary.cluster.map_or_default(|id| format!("{id:x}"));
     if let Some(created) = summary.created_unix_ms {
         view.created_unix_s = created / 1000;
     }

@@ -139,7 +139,7 @@ impl SnapshotManager {
         let dir = config.dir.clone().unwrap_or_else(|| data.snapshots());
         let snapshot_status = ServerSnapshotStatus {
             node: node.to_owned(),
-            schedule: config.schedule.as_ref().map(ToString::to_string).unwrap_or_default(),
+            schedule: config.schedule.as_ref().map_or_default(ToString::to_string),
             ..ServerSnapshotStatus::default()
         };
         let manager = Self {

@@ -183,7 +183,7 @@ pub(super) async fn reload(context: &ServerContext) -> Result<(), SupervisorErro
 pub(super) fn restore_marker(context: &ServerContext) -> String {
     let sealed = context.records.settings().and_then(|settings| settings.kubernetes_keys);
     let rotated = sealed.filter(|sealed| ClusterKeys::are_rotated(sealed));
-    rotated.map(|_| context.identity.cluster_id.to_string()).unwrap_or_default()
+    rotated.map_or_default(|_| context.identity.cluster_id.to_string())
 }
 
 /// Makes `change` in the store, unless another server has made it.

@@ -201,7 +201,7 @@ pub(super) async fn remove_member(
     let id = u64::from_str_radix(&request.member_id, 16).map_err(|_| {
         SupervisorError::new(StatusCode::BAD_REQUEST, "member_id must be a number in hex")
     })?;
-    let name = context.state.member(id).map(|member| member.name).unwrap_or_default();
+    let name = context.state.member(id).map_or_default(|member| member.name);
     let node = context.node_of_member(id, &name);
     match context.consensus.member_remove(id).await {
         Ok(()) => tracing::info!(member = request.member_id, name, "member removed"),

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -365,7 +366,7 @@ async fn certificates_of_another_cluster_are_refused() {
     let ca = other.context.keys.authorities().server.certificate().to_owned();
     let other_client = Connector::tls(tls::client(&ca, None, &[]).unwrap(), TEST_TIMEOUT);
     let request = other_client.ask(&running.authority, "GET", "/ping", None, b"").await;
-    assert!(matches!(request, Err(HttpError::Tls(_))), "{request:?}");
+    assert_matches!(request, Err(HttpError::Tls(_)));
 }
 
 /// Starts a man-in-the-middle server with its own CA, which records everything it receives.
@@ -409,7 +410,7 @@ async fn a_man_in_the_middle_sees_no_secret() {
 
     let (address, seen) = mitm_server().await;
     let refused = trust::establish(&address.to_string(), token).await.map(drop).unwrap_err();
-    assert!(matches!(refused, TrustError::Pin(TokenError::WrongCa { .. })), "{refused}");
+    assert_matches!(refused, TrustError::Pin(TokenError::WrongCa { .. }));
     assert!(!refused.is_transient());
     let seen = String::from_utf8_lossy(&seen.lock()).to_lowercase();
     assert!(seen.starts_with("get /cacerts "), "{seen}");
@@ -421,7 +422,7 @@ async fn token_without_a_ca_hash_sends_no_request() {
     let (address, seen) = mitm_server().await;
     let short = Token::parse("s3cret").unwrap();
     let refused = trust::establish(&address.to_string(), &short).await.map(drop).unwrap_err();
-    assert!(matches!(refused, TrustError::Pin(TokenError::NoHash)), "{refused}");
+    assert_matches!(refused, TrustError::Pin(TokenError::NoHash));
     assert!(seen.lock().is_empty());
 }
 

@@ -106,7 +106,7 @@ impl RestoreState for Builtin {
     }
 
     fn restored_cluster_id(&self, _intent: &RestoreIntent, server: &RestoreServer) -> String {
-        server.view.as_ref().map(|view| view.cluster_id.clone()).unwrap_or_default()
+        server.view.as_ref().map_or_default(|view| view.cluster_id.clone())
     }
 
     fn store_hash_read(&self, server: &RestoreServer, revision: i64) -> Result<Read, Failure> {

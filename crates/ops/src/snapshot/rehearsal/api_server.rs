@@ -93,7 +93,7 @@ pub(super) async fn find(
         return Ok(Ok(program));
     }
     let inventory = reader.optional_inventory().ok().flatten();
-    let configured = inventory.map(release_directories).unwrap_or_default();
+    let configured = inventory.map_or_default(release_directories);
     let search_path = std::env::var_os("PATH").unwrap_or_default();
     for directory in configured.into_iter().chain(std::env::split_paths(&search_path)) {
         let found = Program::inspect(&directory.join(PROGRAM)).await.ok();
@@ -110,7 +110,7 @@ fn release_directories(inventory: &Inventory) -> Vec<PathBuf> {
     let configured = inventory.servers().next().and_then(|server| {
         Engine::new().evaluate(&json!("{{ kubernetes_bin_dir }}"), &server.vars).ok()
     });
-    let configured = configured.map(|evaluated| evaluated.value).unwrap_or_default();
+    let configured = configured.map_or_default(|evaluated| evaluated.value);
     let by_architecture = configured.as_object().into_iter().flat_map(|map| map.values());
     let directories =
         by_architecture.chain([&configured]).filter_map(Json::as_str).map(expand_path);

@@ -68,7 +68,7 @@ impl Input {
             value: input.is_public.then(|| mask(text)).filter(|masked| masked == text),
             file: input.file,
             definition: input.definition,
-            position: input.position.map(|it| it.to_string()).unwrap_or_default(),
+            position: input.position.map_or_default(|it| it.to_string()),
             hosts: input.hosts,
         }
     }

@@ -110,7 +110,7 @@ pub(in crate::envelope) async fn begin(
     let open = {
         let state = envelope.state.lock();
         let before = state.applications.as_ref().filter(|_| !state.plan.objects.is_empty());
-        before.map(|it| ports::of(&it.workloads, None)).unwrap_or_default()
+        before.map_or_default(|it| ports::of(&it.workloads, None))
     };
     let entries = open.iter().map(|(address, service)| port_entry(service, address.port()));
     record(run, entries.collect(), BTreeSet::new()).await

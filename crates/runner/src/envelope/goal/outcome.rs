@@ -34,7 +34,7 @@ pub(super) fn nodes(views: &[ClusterView], objects: &[NodeState]) -> Nodes {
     }
     for view in views {
         let Some(node) = nodes.get_mut(&view.node_name) else { continue };
-        node.kubernetes = view.kubernetes.as_ref().map(|it| it.version.clone()).unwrap_or_default();
+        node.kubernetes = view.kubernetes.as_ref().map_or_default(|it| it.version.clone());
         node.certificate_times =
             view.certificates.iter().fold(0, |sum, it| sum.saturating_add(it.not_after_unix_s));
     }

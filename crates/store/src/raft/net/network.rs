@@ -102,7 +102,7 @@ impl Peer {
         let file = &snapshot.snapshot;
         let length = file.length()?;
         let head = SnapshotHead { vote, meta: snapshot.meta, length };
-        let head = postcard::to_stdvec(&head).map_err(WireError::Body)?;
+        let head = postcard::to_vec(&head).map_err(WireError::Encode)?;
         call(PeerFrameKind::SnapshotBegin, &head).await?;
         let mut in_flight = VecDeque::new();
         let mut offset = 0;

@@ -4,8 +4,11 @@
 //! endian. A reply carries the ID of its request. Small bodies use postcard; log entries have a
 //! custom layout so that their payload is copied only once.
 
+use std::convert::Infallible;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::raft::AppendEntriesRequest;
+use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio_util::codec::LengthDelimitedCodec;
@@ -173,7 +176,9 @@ pub(crate) enum WireError {
     #[error("unknown frame kind {0}")]
     UnknownKind(u8),
     #[error("cannot decode a frame body: {0}")]
-    Body(#[from] postcard::Error),
+    Body(#[from] DeserializerError<UnexpectedEnd, Infallible>),
+    #[error("cannot encode a frame body: {0}")]
+    Encode(#[from] SerializerError<Infallible, Infallible>),
     #[error(transparent)]
     Entry(#[from] entry::EntryError),
 }
@@ -218,7 +223,7 @@ pub(crate) fn encode_frame<T: Serialize>(
     id: u64,
     value: &T,
 ) -> Result<Bytes, WireError> {
-    let body = postcard::to_stdvec(value)?;
+    let body = postcard::to_vec(value)?;
     Ok(frame(kind, id, body.len(), |out| out.put_slice(&body)))
 }
 
@@ -256,7 +261,7 @@ pub(crate) fn append_frame(
         first: request.entries.first().map_or(0, |entry| entry.log_id.index),
         count: u32::try_from(request.entries.len()).unwrap_or(u32::MAX),
     };
-    let head = postcard::to_stdvec(&head)?;
+    let head = postcard::to_vec(&head)?;
     let mut encoded = Vec::with_capacity(request.entries.len());
     for item in &request.entries {
         encoded.push(entry::EncodedEntry::new(item)?);

@@ -23,8 +23,7 @@ async fn manual_puts_per_second() {
             tasks.push(cluster.spawn(leader, async move {
                 let value = "v".repeat(256);
                 let more = |left: usize| left.checked_sub(1);
-                while let Ok(number) = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)
-                {
+                while let Ok(number) = left.try_update(Ordering::Relaxed, Ordering::Relaxed, more) {
                     let command = put_command(&format!("{writer}/{}", number % 10_000), &value);
                     node.propose(command).await.unwrap().outcome.unwrap();
                 }

@@ -37,7 +37,7 @@ impl Ca {
         let mut roots = RootCertStore::empty();
         roots.add(self.der.clone()).unwrap();
         let roots = Arc::new(roots);
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = k3sup_rs_core::pki::tls::provider();
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .build()
             .unwrap();

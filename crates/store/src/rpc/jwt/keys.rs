@@ -65,7 +65,7 @@ pub(super) fn load(
     };
     let (sign, point) = match (signer, public_key) {
         (Some((_, derived)), Some(((path, _), point))) if derived != point => {
-            let private = private.map(|(path, _)| (*path).to_owned()).unwrap_or_default();
+            let private = private.map_or_default(|(path, _)| (*path).to_owned());
             return Err(JwtError::Mismatch((*path).to_owned(), private));
         }
         (Some((sign, derived)), _) => (Some(sign), derived),

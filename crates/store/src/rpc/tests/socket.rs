@@ -1,5 +1,6 @@
 //! Tests of the gateway over WebSocket.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::{SinkExt, StreamExt};
@@ -91,7 +92,7 @@ async fn lease_renewals_work_and_bad_requests_get_errors() {
     }
     let mut socket = open(&fixture, "/v3/nothing", "").await;
     assert_eq!(receive_json(&mut socket).await["code"], json!(5));
-    assert!(matches!(socket.next().await, None | Some(Ok(Message::Close(_)) | Err(_))));
+    assert_matches!(socket.next().await, None | Some(Ok(Message::Close(_)) | Err(_)));
     let mut socket = open(&fixture, "/v3/watch", "").await;
     socket.send(Message::text("no JSON")).await.unwrap();
     assert_eq!(receive_json(&mut socket).await["error"]["grpc_code"], json!(3));

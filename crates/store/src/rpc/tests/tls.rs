@@ -1,5 +1,6 @@
 //! Tests of mutual TLS and client failover.
 
+use std::assert_matches;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -41,7 +42,7 @@ fn make_files(directory: &Path) -> TlsFiles {
 
 /// Builds a server configuration that requires a client certificate.
 fn server_config(files: &TlsFiles) -> Arc<rustls::ServerConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = k3sup_rs_core::pki::tls::provider();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(&files.ca).unwrap()).unwrap();
     let roots = Arc::new(roots);
@@ -135,10 +136,10 @@ async fn invalid_client_options_are_rejected() {
         let endpoints: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
         connect(&endpoints, None).unwrap_err()
     };
-    assert!(matches!(error(&[]), ClientError::NoEndpoint));
-    assert!(matches!(error(&["https://127.0.0.1:1"]), ClientError::NoTls(_)));
-    assert!(matches!(error(&["127.0.0.1"]), ClientError::BadEndpoint(_)));
-    assert!(matches!(error(&["ftp://127.0.0.1:1"]), ClientError::BadEndpoint(_)));
+    assert_matches!(error(&[]), ClientError::NoEndpoint);
+    assert_matches!(error(&["https://127.0.0.1:1"]), ClientError::NoTls(_));
+    assert_matches!(error(&["127.0.0.1"]), ClientError::BadEndpoint(_));
+    assert_matches!(error(&["ftp://127.0.0.1:1"]), ClientError::BadEndpoint(_));
     let missing = TlsFiles { ca: "/nothing".into(), cert: "".into(), key: "".into() };
     let error = connect(&["a:1".to_owned()], Some(&missing)).unwrap_err();
     assert!(error.to_string().starts_with("/nothing: "), "{error}");

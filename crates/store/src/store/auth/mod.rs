@@ -156,7 +156,7 @@ const VERSION: u8 = 1;
 impl Auth {
     /// Encodes the state for a checkpoint or snapshot.
     pub(crate) fn encode(&self) -> Option<Bytes> {
-        let out = postcard::to_extend(self, vec![VERSION]).ok()?;
+        let out = postcard::serialize_with_flavor(self, vec![VERSION]).ok()?;
         Some(Bytes::from(out))
     }
 
@@ -166,10 +166,7 @@ impl Auth {
         if *version != VERSION {
             return None;
         }
-        match postcard::take_from_bytes(rest) {
-            Ok((auth, [])) => Some(auth),
-            _ => None,
-        }
+        postcard::from_bytes_exact(rest).ok()
     }
 
     /// Applies a change and returns whether it modified anything.

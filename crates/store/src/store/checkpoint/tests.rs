@@ -1,5 +1,6 @@
 //! Tests that loading a checkpoint yields either exactly a committed state or nothing.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -176,7 +177,7 @@ fn a_whole_state_in_parts_counts_only_when_complete() {
     commit(&checkpointer, part(true, "one", None)).unwrap();
     drop(checkpointer);
     let (checkpointer, loaded, _) = open(&dir);
-    assert!(matches!(loaded, CheckpointLoad::Nothing { reason: Some(_) }), "{loaded:?}");
+    assert_matches!(loaded, CheckpointLoad::Nothing { reason: Some(_) });
     commit(&checkpointer, part(true, "one", None)).unwrap();
     commit(&checkpointer, part(false, "two", Some(mark(9)))).unwrap();
     drop(checkpointer);
@@ -219,7 +220,7 @@ fn interrupted_batches_leave_no_state() {
     assert_eq!(refused.unwrap_err(), cut());
     drop(checkpointer);
     let (_checkpointer, loaded, _) = open(&dir);
-    assert!(matches!(loaded, CheckpointLoad::Nothing { reason: Some(_) }), "{loaded:?}");
+    assert_matches!(loaded, CheckpointLoad::Nothing { reason: Some(_) });
 }
 
 #[test]
@@ -281,7 +282,7 @@ fn flip_bits(file: &str) {
         if !check(&copy, &states) {
             refused += 1;
             let (again, loaded, _) = open(&copy);
-            assert!(matches!(loaded, CheckpointLoad::Nothing { .. }));
+            assert_matches!(loaded, CheckpointLoad::Nothing { .. });
             let whole = CheckpointBatch { reset: true, ..step(1, &mut State::new()) };
             commit(&again, whole).unwrap();
         }

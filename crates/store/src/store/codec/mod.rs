@@ -131,7 +131,7 @@ fn write_command(out: &mut Writer, command: &Command) {
         Command::Auth(change) => {
             out.byte(tag::AUTH);
             // This cannot fail: it writes to memory, and every change is serializable.
-            out.bytes(&postcard::to_allocvec(change).unwrap_or_default());
+            out.bytes(&postcard::to_vec(change).unwrap_or_default());
         }
         Command::As { caller, command } => {
             out.byte(tag::AS);
@@ -183,7 +183,7 @@ pub fn decode(input: Bytes) -> Result<Command, CodecError> {
 
 /// Encodes an outcome for the member that forwarded the command.
 pub fn encode_outcome(outcome: &Outcome) -> Result<Vec<u8>, CodecError> {
-    postcard::to_allocvec(outcome).map_err(|_| CodecError::Outcome)
+    postcard::to_vec(outcome).map_err(|_| CodecError::Outcome)
 }
 
 /// Decodes the output of [`encode_outcome`].

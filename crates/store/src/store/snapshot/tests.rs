@@ -1,5 +1,6 @@
 //! Tests of the snapshot file.
 
+use std::assert_matches;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -93,13 +94,13 @@ fn nothing_is_replaced_and_no_link_followed() {
     std::os::unix::fs::symlink(&victim, home.path().join("a.snap.part")).unwrap();
     for taken in [&victim, &link] {
         let refused = SnapshotWriter::create(taken, header()).err().unwrap();
-        assert!(matches!(refused, SnapshotError::Exists { .. }), "{refused}");
+        assert_matches!(refused, SnapshotError::Exists { .. });
     }
     // Another file takes the name during the write.
     let mut writer = SnapshotWriter::create(&path, header()).unwrap();
     writer.record(b"one").unwrap();
     std::os::unix::fs::symlink(&victim, &path).unwrap();
-    assert!(matches!(writer.finish().unwrap_err(), SnapshotError::Exists { .. }));
+    assert_matches!(writer.finish().unwrap_err(), SnapshotError::Exists { .. });
     assert_eq!(std::fs::read(&victim).unwrap(), b"precious");
     assert!(!home.path().join("a.snap.part").exists());
 }
@@ -149,7 +150,7 @@ fn newer_format_and_foreign_files_are_reported() {
     assert!(newer.to_string().contains("has format 9, this version reads up to 1"), "{newer}");
     for other in [&b"SQLite format 3\0 and more"[..], b"", b"k3supSNP"] {
         std::fs::write(&path, other).unwrap();
-        assert!(matches!(verify(&path).unwrap_err(), SnapshotError::NotASnapshot { .. }));
+        assert_matches!(verify(&path).unwrap_err(), SnapshotError::NotASnapshot { .. });
     }
 }
 
@@ -179,7 +180,7 @@ fn contents_must_match_the_footer() {
         let other = path.with_extension("lie");
         std::fs::write(&other, with_footer(&path, number, value)).unwrap();
         let error = verify(&other).unwrap_err();
-        assert!(matches!(error, SnapshotError::Damaged { .. }), "{number} {value}: {error}");
+        assert_matches!(error, SnapshotError::Damaged { .. }, "{number} {value}: {error}");
     }
 }
 

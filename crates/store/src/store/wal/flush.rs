@@ -105,7 +105,12 @@ pub(super) fn run(
     seal_after: Duration,
     observer: Option<&SyncObserver>,
 ) {
-    let _guard = PanicGuard(shared);
+    // Without this, a panic would leave the callers waiting for ever.
+    let _guard = std::mem::DropGuard::new(shared, |shared| {
+        if std::thread::panicking() {
+            fail(shared, Vec::new(), &io::Error::other("the flush thread panicked"));
+        }
+    });
     let mut sealed = false;
     let mut preparation = SegmentPreparer::default();
     loop {
@@ -147,17 +152,6 @@ pub(super) fn run(
         }
         if closing {
             return;
-        }
-    }
-}
-
-/// Fails all waiting callers if the flush thread panics.
-struct PanicGuard<'a>(&'a WalShared);
-
-impl Drop for PanicGuard<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            fail(self.0, Vec::new(), &io::Error::other("the flush thread panicked"));
         }
     }
 }

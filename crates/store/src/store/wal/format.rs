@@ -257,7 +257,8 @@ pub(super) fn is_zero(bytes: &[u8]) -> bool {
 /// as zero, so this count distinguishes the two cases.
 fn zero_sectors(payload: &[u8], start: usize) -> u32 {
     let (_, sectors) = payload.split_at(to_sector_end(start).min(payload.len()));
-    let zero_count = sectors.chunks_exact(SECTOR).filter(|sector| is_zero(sector)).count();
+    let zero_count =
+        sectors.as_chunks::<SECTOR>().0.iter().filter(|sector| is_zero(*sector)).count();
     u32::try_from(zero_count).unwrap_or(u32::MAX)
 }
 

@@ -132,7 +132,7 @@ impl<'a> SourceIndex<'a> {
                 ..input
             });
         }
-        for ((lookup, term), traced) in self.trace.map(InputTrace::lookups).unwrap_or_default() {
+        for ((lookup, term), traced) in self.trace.map_or_default(InputTrace::lookups) {
             let term = self.portable(&term);
             let name = match lookup.as_str() {
                 "env" => format!("the environment variable `{term}`"),

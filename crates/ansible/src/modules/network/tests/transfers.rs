@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use k3sup_rs_cluster::protocol::{Change, ChangeResult, HostHttpResponse, HttpRequest};
 use serde_json::{Value as Json, json};
 
@@ -43,7 +45,7 @@ fn http_arguments() {
     for module in ["uri", "get_url"] {
         let header = |args: Json, name: &str| {
             let mut headers = request(module, &args).headers.into_iter();
-            headers.find(|(key, _)| key == name).map(|(_, value)| value).unwrap_or_default()
+            headers.find(|(key, _)| key == name).map_or_default(|(_, value)| value)
         };
         assert_eq!(header(json!({"headers": {"X-A": 1}}), "X-A"), "1");
         assert_eq!(header(json!({"http_agent": "me"}), "User-Agent"), "me");
@@ -205,10 +207,8 @@ fn git_arguments_and_results() {
         ("accept_newhostkey", "yes", "StrictHostKeyChecking=accept-new"),
     ] {
         let plan = host().plan("git", &json!({"repo": "r", "dest": "/d", key: value}));
-        assert!(
-            matches!(&plan.changes[..], [Change::Run(run)] if run.env[0].1.ends_with(option)),
-            "{key}"
-        );
+        assert_matches!(&plan.changes[..], [Change::Run(run)] if run.env[0].1.ends_with(option),
+            "{key}");
     }
     let result = |output| host().result("git", &json!({"repo": "r", "dest": "/d"}), &[output]);
     assert_fields(

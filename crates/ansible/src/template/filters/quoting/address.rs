@@ -4,7 +4,7 @@ use super::Quoted;
 
 /// Returns a name or an address in the form that a port can follow: an IPv6 address is in brackets.
 pub(super) fn url_host(text: &str) -> Quoted {
-    let host = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    let host = text.strip_circumfix('[', ']').unwrap_or(text);
     let (address, zone) = host.split_once('%').unwrap_or((host, ""));
     let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
     if address.parse::<std::net::Ipv6Addr>().is_ok() && is_name(zone) {

@@ -1,5 +1,6 @@
 //! Tests of exporting and importing records for snapshots and checkpoints.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -257,7 +258,7 @@ fn install_cancels_watchers_that_need_compacted_history() {
     leader.compact(3).unwrap();
     follower.install(Import::from_records(gather(leader.state.export()))).unwrap();
     let delivery = stream.next_batch(1);
-    assert!(matches!(delivery, Some(Delivery::Compacted { compact_revision: 3, .. })));
+    assert_matches!(delivery, Some(Delivery::Compacted { compact_revision: 3, .. }));
 }
 
 #[test]
@@ -270,17 +271,17 @@ fn invalid_records_are_refused_and_change_nothing() {
     assert_eq!(refused(no_header), ImportError::NoHeader);
     let mut no_lease = good.clone();
     no_lease.retain(|key, _| key[0] != b'l');
-    assert!(matches!(refused(no_lease), ImportError::Contradiction(_)));
+    assert_matches!(refused(no_lease), ImportError::Contradiction(_));
     let mut unknown = good.clone();
     unknown.insert(b"?".to_vec(), Bytes::new());
-    assert!(matches!(refused(unknown), ImportError::Record { .. }));
+    assert_matches!(refused(unknown), ImportError::Record { .. });
     for (key, value) in &good {
         if key[0] == b's' || value.is_empty() {
             continue;
         }
         let mut cut = good.clone();
         cut.insert(key.clone(), value.slice(..value.len() - 1));
-        assert!(matches!(refused(cut), ImportError::Record { .. }), "{key:?}");
+        assert_matches!(refused(cut), ImportError::Record { .. }, "{key:?}");
     }
     let before = bench.state.hash_kv(0);
     assert!(bench.state.install(Import::from_records([(b"h".to_vec(), Bytes::new())])).is_err());

@@ -5,6 +5,7 @@ mod mem;
 mod model;
 mod power;
 
+use std::assert_matches;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::{Arc, mpsc};
@@ -46,14 +47,14 @@ fn on_a_real_directory() {
     let dir = home.path().join("member/wal");
     let (wal, recovered) = Wal::open(&dir, options()).unwrap();
     assert!(recovered.fresh);
-    assert!(matches!(Wal::open(&dir, options()), Err(WalError::InUse { .. })));
+    assert_matches!(Wal::open(&dir, options()).err(), Some(WalError::InUse { .. }));
     let entries: Vec<_> = (0..200).map(|index| (index, payload(index, 300, None))).collect();
     wal.append(entries.clone(), ignore()).unwrap();
     wal.save_vote(Bytes::from_static(b"vote"), ignore()).unwrap();
     wal.purge_upto(99, Bytes::from_static(b"marker")).unwrap();
     wal.save_committed(Bytes::from_static(b"150")).unwrap();
     wal.close().unwrap();
-    assert!(matches!(wal.sync(ignore()), Err(WalError::Closed)));
+    assert_matches!(wal.sync(ignore()), Err(WalError::Closed));
     drop(wal);
     for file in std::fs::read_dir(&dir).unwrap() {
         assert_eq!(file.unwrap().metadata().unwrap().permissions().mode() & 0o777, 0o600);
@@ -124,11 +125,11 @@ fn holes_and_bad_ranges_are_refused() {
     driver.run(&Call::Append(vec![(10, None); 3]));
     let wal = driver.wal();
     let gap = wal.append(vec![(4, Bytes::new())], ignore()).unwrap_err();
-    assert!(matches!(gap, WalError::Gap { expected: 3, got: 4 }));
+    assert_matches!(gap, WalError::Gap { expected: 3, got: 4 });
     let two = wal.append(vec![(3, Bytes::new()), (5, Bytes::new())], ignore()).unwrap_err();
-    assert!(matches!(two, WalError::Gap { expected: 4, got: 5 }));
+    assert_matches!(two, WalError::Gap { expected: 4, got: 5 });
     assert_eq!(wal.bounds(), 0..3);
-    assert!(matches!(wal.read(1..4, 100), Err(WalError::OutOfRange { .. })));
+    assert_matches!(wal.read(1..4, 100), Err(WalError::OutOfRange { .. }));
     assert_eq!(wal.read(1..3, 0).unwrap().len(), 1);
     assert_eq!(wal.read(2..2, 100).unwrap().len(), 0);
 }
@@ -152,7 +153,7 @@ fn after_an_error_nothing_is_tried_again() {
         assert_eq!(completed.recv().unwrap().unwrap_err().kind(), io::ErrorKind::StorageFull);
         let ops = disk.len();
         let error = wal.save_vote(Bytes::new(), ignore()).unwrap_err();
-        assert!(matches!(error, WalError::Failed { kind: io::ErrorKind::StorageFull, .. }));
+        assert_matches!(error, WalError::Failed { kind: io::ErrorKind::StorageFull, .. });
         assert!(wal.read(0..1, 10).is_err());
         assert!(wal.close().is_err());
         assert_eq!(disk.len(), ops);
