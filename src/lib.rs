@@ -3,11 +3,10 @@
 //! The library offers the operations behind the `k3sup-rs` commands:
 //!
 //! - [`ops`] has a module for each operation, with its request and its result.
-//! - [`types`] has the types that operations share, such as inventories, events and errors.
+//! - [`types`] has the types that operations share, such as events and errors.
 //! - [`run_if_invoked`] must be the first call in `main`.
 //!
-//! Everything else, including the other `k3sup-rs-*` crates, is internal. The paths of earlier
-//! releases still compile, but are not listed here.
+//! The other `k3sup-rs-*` crates are internal.
 //!
 //! # Examples
 //!
@@ -64,16 +63,9 @@
 //! let context = Context::new(RunOptions::new("inventory.yaml"), Printer);
 //! ```
 
-#[doc(hidden)]
-pub mod cli;
-mod compat;
-#[doc(hidden)]
-pub mod report;
+mod cli;
+pub mod ops;
+mod report;
 pub mod types;
 
-#[doc(inline)]
-pub use cli::run_if_invoked;
-#[doc(hidden)]
-pub use compat::facade::*;
-#[doc(inline)]
-pub use k3sup_rs_ops as ops;
+pub use cli::{run_command_line, run_if_invoked};

@@ -8,5 +8,5 @@ static ALLOCATOR: k3sup_rs_allocator::Allocator = k3sup_rs_allocator::Allocator;
 k3sup_rs_allocator::support_older_glibc!();
 
 fn main() -> ExitCode {
-    ExitCode::from(k3sup_rs::cli::main())
+    ExitCode::from(k3sup_rs::run_command_line())
 }

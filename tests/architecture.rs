@@ -155,3 +155,15 @@ fn the_embedded_inventories_match_the_shipped_ones() {
         assert_eq!(read(&copy), read(&shipped), "{}", shipped.display());
     }
 }
+
+/// The list must stay explicit: a glob or a whole module would export whatever a crate gains.
+#[test]
+fn the_library_exports_few_names() {
+    let export = regex::Regex::new(r"(?s)pub use (.*?);").unwrap();
+    let sources = ["src/lib.rs", "src/ops.rs", "src/types.rs"].map(read).concat();
+    let lists = export.captures_iter(&sources).map(|found| found.extract::<1>().1[0]);
+    let names: Vec<&str> = lists.flat_map(|list| list.split(',')).collect();
+    let count = names.iter().filter(|name| name.contains(char::is_alphabetic)).count();
+    assert!(names.iter().all(|name| !name.contains('*') && !name.contains(" as ")));
+    assert!((17..=130).contains(&count), "{count} names");
+}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use k3sup_rs::pki::{KeyPairPem, tls};
+use k3sup_rs_core::pki::{KeyPairPem, tls};
 use k3sup_rs_core::secret::Secret;
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use reqwest::{Method, RequestBuilder};

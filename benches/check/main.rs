@@ -29,7 +29,7 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use cluster::{ETCDCTL_DEFAULT, wait};
-use k3sup_rs::rpc::pb::etcdserverpb as pb;
+use k3sup_rs_store::rpc::pb::etcdserverpb as pb;
 use no_op::NoOpKv;
 
 fn main() {

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs::rpc::client::TlsFiles;
-use k3sup_rs::rpc::pb::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
+use k3sup_rs_store::rpc::client::TlsFiles;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
 
 use super::support::Lab;
 use super::support::store::Store;

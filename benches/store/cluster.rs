@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use k3sup_rs::pki::{Authority, CertificatePurpose, LeafSpec};
-use k3sup_rs::rpc::client::TlsFiles;
+use k3sup_rs_core::pki::{Authority, CertificatePurpose, LeafSpec};
+use k3sup_rs_store::rpc::client::TlsFiles;
 
 /// The default client address of etcdctl and etcd.
 pub(crate) const ETCDCTL_DEFAULT: &str = "127.0.0.1:2379";

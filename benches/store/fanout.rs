@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs::rpc::client::Client;
-use k3sup_rs::rpc::pb::etcdserverpb::watch_request::RequestUnion;
-use k3sup_rs::rpc::pb::etcdserverpb::{
+use k3sup_rs_store::rpc::client::Client;
+use k3sup_rs_store::rpc::pb::etcdserverpb::watch_request::RequestUnion;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
     PutRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use tokio::sync::mpsc;

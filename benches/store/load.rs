@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use k3sup_rs::rpc::client::{Client, connect};
-use k3sup_rs::rpc::pb::etcdserverpb::request_op::Request;
-use k3sup_rs::rpc::pb::etcdserverpb::{PutRequest, RequestOp, StatusRequest, TxnRequest};
+use k3sup_rs_store::rpc::client::{Client, connect};
+use k3sup_rs_store::rpc::pb::etcdserverpb::request_op::Request;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{PutRequest, RequestOp, StatusRequest, TxnRequest};
 
 use super::cluster::Cluster;
 use super::work::{LoadClient, Work, put};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs::rpc::pb::etcdserverpb::RangeRequest;
+use k3sup_rs_store::rpc::pb::etcdserverpb::RangeRequest;
 
 use super::cluster::Cluster;
 use super::load;

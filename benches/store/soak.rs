@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use k3sup_rs::rpc::client::Client;
-use k3sup_rs::rpc::pb::etcdserverpb::{
+use k3sup_rs_store::rpc::client::Client;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
     CompactionRequest, LeaseGrantRequest, PutRequest, RangeRequest,
 };
 

@@ -1,10 +1,10 @@
 //! The workloads, and the state that a client keeps between requests.
 
 use bytes::Bytes;
-use k3sup_rs::rpc::client::Client;
-use k3sup_rs::rpc::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use k3sup_rs::rpc::pb::etcdserverpb::request_op::Request;
-use k3sup_rs::rpc::pb::etcdserverpb::{
+use k3sup_rs_store::rpc::client::Client;
+use k3sup_rs_store::rpc::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use k3sup_rs_store::rpc::pb::etcdserverpb::request_op::Request;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
     Compare, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest,
     RangeRequest, RequestOp, TxnRequest,
 };
@@ -213,8 +213,8 @@ impl LeaseRenewal {
 }
 
 /// Returns the key's revision from a transaction's `failure` branch.
-fn known(responses: &[k3sup_rs::rpc::pb::etcdserverpb::ResponseOp]) -> Option<i64> {
-    use k3sup_rs::rpc::pb::etcdserverpb::response_op::Response;
+fn known(responses: &[k3sup_rs_store::rpc::pb::etcdserverpb::ResponseOp]) -> Option<i64> {
+    use k3sup_rs_store::rpc::pb::etcdserverpb::response_op::Response;
     match responses.first()?.response.as_ref()? {
         Response::ResponseRange(range) => Some(range.kvs.first()?.mod_revision),
         _ => None,

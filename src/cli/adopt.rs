@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::adopt::{AdoptRequest, adopt};
+use k3sup_rs_ops::{Context, RunOptions};
 
 use super::observer::Terminal;
 use super::output;
 use super::prompt::Passwords;
-use crate::ops::adopt::{AdoptRequest, adopt};
-use crate::ops::{Context, RunOptions};
 use crate::report;
 
 /// Arguments of `adopt`.
@@ -22,12 +22,12 @@ Examples:
 Nothing is changed on the hosts. Running `up` with the generated inventory changes nothing either,
 as long as the inventory matches the hosts. A single server keeps its SQLite database until you add
 a second server or `snapshot` settings to the inventory; `up` then migrates it to etcd.")]
-pub struct Args {
+pub(crate) struct Args {
     /// One or more hosts of the cluster, as `[USER@]HOST[:PORT]`
     #[arg(required = true, value_name = "HOST")]
     hosts: Vec<String>,
     /// Write the inventory to this file
-    #[arg(long, short_alias = 'o', default_value = "inventory.yaml", value_name = "FILE", value_parser = super::options::output_file())]
+    #[arg(long, default_value = "inventory.yaml", value_name = "FILE")]
     file: PathBuf,
     /// Overwrite the file if it exists
     #[arg(long)]
@@ -42,7 +42,7 @@ pub struct Args {
     #[arg(long, short, value_name = "PORT")]
     port: Option<u16>,
     /// Private SSH key to log in with
-    #[arg(long = "ssh-key", alias = "identity", short_alias = 'i', value_name = "FILE")]
+    #[arg(long = "ssh-key", value_name = "FILE")]
     identity: Option<PathBuf>,
     /// Extra ssh arguments, such as `-J jump.example.com`
     #[arg(long = "ssh-args", value_name = "ARGS", allow_hyphen_values = true)]
@@ -55,7 +55,7 @@ pub struct Args {
 }
 
 /// Adopts the cluster and prints a summary.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let Args { hosts, file, overwrite, name, user, port, identity, passwords, .. } = args;
     let ssh_args = args.more_of_ssh;
     let request = AdoptRequest { hosts, overwrite, name, user, port, identity, ssh_args };

@@ -1,9 +1,8 @@
 //! `k3sup-rs agent`: runs an agent node.
 
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_node::__private::NodeArguments;
 use k3sup_rs_node::node::agent::{Agent, is_registered};
-use k3sup_rs_node::node::config::{AgentConfig, ConfigValues, NodeCommand};
+use k3sup_rs_node::node::config::{AgentConfig, ConfigValues, NodeArguments, NodeCommand};
 use k3sup_rs_node::node::host;
 use sd_notify::NotifyState;
 
@@ -21,15 +20,15 @@ https://127.0.0.1:2379 (etcd). To check readiness: curl http://127.0.0.1:6445/re
 /// Run an agent: a node with local ports that forward to a healthy server.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Args {
+pub(crate) struct Args {
     /// Options shared with servers
     #[command(flatten)]
-    pub node: NodeArgs,
+    pub(crate) node: NodeArgs,
 
     /// Local port that forwards to the servers' supervisors [env: `K3S_LB_SERVER_PORT`] [default:
     /// 6444]
     #[arg(long, value_name = "PORT")]
-    pub lb_server_port: Option<String>,
+    pub(crate) lb_server_port: Option<String>,
 
     #[command(flatten)]
     kubernetes: KubernetesFlags<false>,
@@ -52,7 +51,7 @@ impl Args {
 }
 
 /// Runs an agent until it receives a stop signal.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     host::harden();
     host::reduce_memory_usage();
     let (config, arguments) = args.config()?;

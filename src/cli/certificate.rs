@@ -3,21 +3,20 @@
 
 mod check;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
+use k3sup_rs_ops::certificate::{self, CaRotation, RotateCaRequest};
+use k3sup_rs_ops::local_node::LocalNode;
 
+use super::options::{InventoryArgs, VerificationArgs};
 use super::output;
-use super::playbook::{Occurrences, RunArgs};
-#[doc(hidden)]
-pub use crate::compat::cli_certificate::*;
-use crate::ops::certificate::{self, CaRotation, RotateCaRequest, RotationScope};
-use crate::ops::local_node::LocalNode;
+use super::playbook::RunArgs;
 
 /// Subcommands of `certificate`.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub(crate) enum Command {
     /// Show the expiry and issuer of every certificate of a cluster or of the local node
     Check(check::Check),
     /// Renew the certificates of all nodes or of the local node
@@ -37,14 +36,15 @@ Examples:
 Built-in nodes restart only their Kubernetes programs. K3s nodes restart, one server at a time. The
 old certificates stay valid until they expire. To invalidate them, replace the CAs with
 `k3sup-rs certificate rotate-ca`.")]
-#[command(arg = crate::cli::playbook::keep_changes())]
-pub struct Rotate {
+pub(crate) struct Rotate {
     /// Run options
     #[command(flatten)]
     run: RunArgs,
     /// Local node options
     #[command(flatten)]
     node: LocalNodeArgs,
+    #[command(flatten)]
+    verification: VerificationArgs,
 }
 
 /// Arguments of `certificate rotate-ca`.
@@ -66,9 +66,8 @@ keep working, and are not restarted.
 K3s has no stages: the old CAs sign the new ones, and all nodes are restarted, one server at a time.
 
 If the command is interrupted, run it again. See docs/operations/certificates.md.")]
-#[command(arg = crate::cli::playbook::keep_changes())]
-#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
-pub struct RotateCa {
+#[command(mut_arg("limit", crate::cli::options::hide_refused))]
+pub(crate) struct RotateCa {
     /// Run options
     #[command(flatten)]
     run: RunArgs,
@@ -88,11 +87,13 @@ pub struct RotateCa {
     /// Local node options
     #[command(flatten)]
     node: LocalNodeArgs,
+    #[command(flatten)]
+    verification: VerificationArgs,
 }
 
 /// Options that select the local node instead of an inventory.
 #[derive(Debug, clap::Args)]
-pub struct LocalNodeArgs {
+pub(crate) struct LocalNodeArgs {
     /// Act on the local node with this data directory
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -112,45 +113,45 @@ impl LocalNodeArgs {
     }
 
     /// Returns the local node if the command acts on it instead of on `inventory`.
-    fn find(&self, inventory: &Path, options: &Occurrences) -> Option<LocalNode> {
+    fn find(&self, inventory: &InventoryArgs) -> Option<LocalNode> {
         let node = self.local();
-        let is_default = options.is_default("inventory");
-        (self.is_given() || (is_default && node.is_selected(inventory))).then_some(node)
+        (self.is_given() || (inventory.is_default() && node.is_selected(inventory.first())))
+            .then_some(node)
     }
 
     /// Like [`Self::find`], for a command that changes the node.
-    pub(super) fn select(
-        &self,
-        inventory: &Path,
-        options: &Occurrences,
-    ) -> Result<Option<LocalNode>, Failure> {
-        let Some(node) = self.find(inventory, options) else { return Ok(None) };
-        refuse_cluster_options(options)?;
+    pub(super) fn select(&self, run: &RunArgs) -> Result<Option<LocalNode>, Failure> {
+        let Some(node) = self.find(&run.inventory) else { return Ok(None) };
+        refuse_cluster_options(run)?;
         Ok(Some(node))
     }
 }
 
 /// Refuses the options that would restrict or redirect a change, which the local node cannot honour.
-pub(super) fn refuse_cluster_options(options: &Occurrences) -> Result<(), Failure> {
-    let ids = ["inventory", "check", "limit", "tags", "skip_tags"];
-    if let Some(id) = ids.into_iter().find(|id| options.is_given(id)) {
-        let message = format!("--{} does not apply to the local node", id.replace('_', "-"));
+pub(super) fn refuse_cluster_options(run: &RunArgs) -> Result<(), Failure> {
+    let refused = [
+        ("--inventory", run.inventory.is_given()),
+        ("--check", run.check),
+        ("--limit", run.limit.is_some()),
+        ("--tags", !run.tags.is_empty()),
+        ("--skip-tags", !run.skip_tags.is_empty()),
+    ];
+    if let Some((option, _)) = refused.into_iter().find(|(_, is_given)| *is_given) {
+        let message = format!("{option} does not apply to the local node");
         return Err(Failure::new(ExitCode::BadInput, message)
             .hint("omit it, or name the cluster with -i and omit --data-dir and --server"));
     }
-    warn_about_cluster_options(options);
+    let unused = [
+        ("--diff", run.diff),
+        ("--extra-vars", !run.extra_vars.is_empty()),
+        ("--playbook-dir", run.playbook_dir.is_some()),
+    ];
+    output::warn_unused("the local node", unused);
     Ok(())
 }
 
-/// Names the given options that have no effect on the local node.
-fn warn_about_cluster_options(options: &Occurrences) {
-    let flags = ["--inventory", "--limit", "--diff", "--extra-vars", "--playbook-dir"];
-    let is_given = |flag: &str| options.is_given(&flag.trim_start_matches('-').replace('-', "_"));
-    output::warn_unused("the local node", flags.map(|flag| (flag, is_given(flag))));
-}
-
 /// Runs a `certificate` subcommand.
-pub async fn run(command: Command) -> Result<(), Failure> {
+pub(crate) async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Check(args) => check::run(args).await,
         Command::Rotate(args) => rotate(args).await,
@@ -159,8 +160,8 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 }
 
 async fn rotate(args: Rotate) -> Result<(), Failure> {
-    let Some(node) = args.node.select(&args.run.inventory, &args.run.occurrences)? else {
-        return certificate::rotate(&args.run.context()).await;
+    let Some(node) = args.node.select(&args.run)? else {
+        return certificate::rotate(&args.run.context_with(&[&args.verification])).await;
     };
     node.rotate_certificates().await?;
     output::advice(args.run.output, "Certificates rotated; no restart is needed")
@@ -168,7 +169,7 @@ async fn rotate(args: Rotate) -> Result<(), Failure> {
 
 async fn rotate_ca(args: RotateCa) -> Result<(), Failure> {
     if let Some(stage) = args.stage {
-        refuse_cluster_options(&args.run.occurrences)?;
+        refuse_cluster_options(&args.run)?;
         return output::advice(
             args.run.output,
             &format!("signing with {}", args.node.local().rotate_ca(stage).await?),
@@ -178,13 +179,12 @@ async fn rotate_ca(args: RotateCa) -> Result<(), Failure> {
         let message = "--data-dir and --server are not supported: all nodes must replace their CAs";
         return Err(Failure::new(ExitCode::BadInput, message).hint("name the cluster with -i"));
     }
-    let request = RotateCaRequest { until: args.until, ca_dir: args.path };
-    let scope = if args.service_account_key {
-        RotationScope::CasAndServiceAccountKey
-    } else {
-        RotationScope::Cas
+    let request = RotateCaRequest {
+        until: args.until,
+        ca_dir: args.path,
+        service_account_key: args.service_account_key,
     };
-    match certificate::rotate_ca_with_scope(&args.run.context(), &request, scope).await? {
+    match certificate::rotate_ca(&args.run.context_with(&[&args.verification]), &request).await? {
         CaRotation::StoppedAfterTrust => output::advice(
             args.run.output,
             "Distribute the updated ca.crt to all clients, then run this command again \

@@ -11,9 +11,9 @@ use super::{Cli, output};
 /// Arguments of `completion`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  k3sup-rs completion bash > /etc/bash_completion.d/k3sup-rs")]
-pub struct Args {
+pub(crate) struct Args {
     /// Shell to generate completions for
-    pub shell: Shell,
+    pub(crate) shell: Shell,
 }
 
 /// Arguments of `man`.
@@ -22,13 +22,13 @@ pub struct Args {
 Examples:
   k3sup-rs man | man -l -
   k3sup-rs man ~/.local/share/man/man1    then: man k3sup-rs-up")]
-pub struct ManArgs {
+pub(crate) struct ManArgs {
     /// Write a page for each command into this directory
-    pub directory: Option<PathBuf>,
+    pub(crate) directory: Option<PathBuf>,
 }
 
 /// Prints the completion script.
-pub fn run(args: &Args) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "k3sup-rs", &mut script);
     output::write_all(&script)
@@ -36,7 +36,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
 
 /// Prints one manual page with a section per command, or writes one page per command
 /// (`k3sup-rs-snapshot-save.1`) for packaging.
-pub fn man(args: &ManArgs) -> Result<(), Failure> {
+pub(crate) fn man(args: &ManArgs) -> Result<(), Failure> {
     if let Some(directory) = &args.directory {
         let create_result = std::fs::create_dir_all(directory);
         return create_result

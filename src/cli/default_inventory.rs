@@ -4,22 +4,23 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use clap::ArgMatches;
 use clap::parser::ValueSource;
+use clap::{ArgMatches, Command};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ops::ansible_cfg::AnsibleConfig;
+use k3sup_rs_ops::inventory_discovery::{Discovery, discover, project_config};
+use k3sup_rs_ops::inventory_source::DEFAULT_INVENTORY;
 
 use super::output;
-use crate::ops::ansible_cfg::AnsibleConfig;
-use crate::ops::inventory_discovery::{Discovery, discover, project_config};
-use crate::ops::inventory_source::DEFAULT_INVENTORY;
 
 /// Returns `arguments`, whose parsed form is `matches`, with inventories added, or `None` if there
 /// are none to add.
 pub(super) fn with_inventory(
     arguments: Vec<OsString>,
+    root: &Command,
     matches: &ArgMatches,
 ) -> Result<Option<Vec<OsString>>, Failure> {
-    match add_inventory(arguments, matches) {
+    match add_inventory(arguments, root, matches) {
         // Such a command uses an inventory only to find a token, and says so if it needs one.
         Err(_) if reads_only_files(matches) => Ok(None),
         // It lists the runs of this machine in any case.
@@ -46,17 +47,20 @@ fn reads_only_files(matches: &ArgMatches) -> bool {
 
 fn add_inventory(
     mut arguments: Vec<OsString>,
+    root: &Command,
     matches: &ArgMatches,
 ) -> Result<Option<Vec<OsString>>, Failure> {
     let is_play = matches.subcommand_name() == Some("play");
-    let (mut depth, mut subcommand) = (0, matches);
-    while let Some((_, sub_matches)) = subcommand.subcommand() {
+    let (mut depth, mut subcommand, mut definition) = (0, matches, root);
+    while let Some((name, sub_matches)) = subcommand.subcommand() {
         (depth, subcommand) = (depth + 1, sub_matches);
+        definition = definition.find_subcommand(name).unwrap_or(definition);
     }
     let has_value = |name: &str| subcommand.ids().any(|id| id == name);
     let names_local_node = matches!(matches.subcommand_name(), Some("certificate" | "token"))
         && (has_value("data_dir") || has_value("server"));
-    if !has_value("inventory") || names_local_node {
+    let takes_inventory = definition.get_arguments().any(|option| option.get_id() == "inventory");
+    if !takes_inventory || names_local_node {
         return Ok(None);
     }
     let is_quiet = matches!(subcommand.try_get_one::<bool>("quiet"), Ok(Some(true)));
@@ -73,7 +77,10 @@ fn add_inventory(
             unused.join(", ")
         ));
     }
-    if subcommand.value_source("inventory") != Some(ValueSource::DefaultValue) {
+    if subcommand
+        .value_source("inventory")
+        .is_some_and(|source| source != ValueSource::DefaultValue)
+    {
         return Ok(None);
     }
     let mut paths = config.inventories();

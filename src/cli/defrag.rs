@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::defrag::{Defrag, DefragRequest};
 
 use super::output::{self, Format};
 use super::target::Target;
-use crate::ops::defrag::{Defrag, DefragRequest};
 use crate::report;
 
 /// Arguments of `defrag`.
@@ -22,7 +22,7 @@ NOSPACE alarm. No key is deleted. This also works while K3s keeps crashing becau
 full.
 
 Exits with 1 if the live data alone fills the quota, and with 6 if the operation would be unsafe.")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     target: Target,
     /// Time to keep retrying each step while a member is unavailable

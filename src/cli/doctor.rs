@@ -2,11 +2,11 @@
 
 use k3sup_rs_cluster::checks::Severity;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ops::preflight::{TOTAL_LOSS, doctor};
 
 use super::output::{self, Format};
 use super::preflight::json;
 use super::target::Target;
-use crate::ops::preflight::{TOTAL_LOSS, doctor};
 use crate::report;
 use crate::report::style::Style;
 
@@ -24,7 +24,7 @@ and run `doctor` again. Whatever could not be checked is listed at the end.
 
 Exits with 1 if there is a bad finding, and with 0 otherwise, even if there are warnings. To hide a
 warning that you accept, add the name of its check to `doctor_acknowledged` in the inventory.")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     target: Target,
     /// Limit to hosts matching a pattern, such as `agents`, `server1,server2` or `all:!agent3`
@@ -40,7 +40,7 @@ pub struct Args {
 
 /// Runs the checks and prints the findings. `doctor` has no `--force`, so `json` is called with
 /// `force` set to `false`.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let mut context = args.target.context(args.output);
     context.options.limit = args.limit;
     let findings = doctor(&context).await?;

@@ -12,5 +12,5 @@ use super::Cli;
 pub fn run_if_invoked() -> Option<u8> {
     let first = std::env::args_os().nth(1)?;
     let is_invoked = first == "--version" || Cli::command().find_subcommand(&first).is_some();
-    is_invoked.then(super::main)
+    is_invoked.then(super::run_command_line)
 }

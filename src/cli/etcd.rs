@@ -14,7 +14,7 @@ use sd_notify::NotifyState;
 /// Run a stand-alone store member with etcd's flags and environment variables.
 #[derive(Debug, clap::Args)]
 #[command(disable_help_flag = true, disable_version_flag = true)]
-pub struct Args {
+pub(crate) struct Args {
     /// etcd's flags; `k3sup-rs etcd --help` lists them
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "FLAG")]
     flags: Vec<String>,
@@ -22,7 +22,7 @@ pub struct Args {
 
 /// Runs a member until it receives a stop signal. In `--help`, a flag is `Served` (implemented),
 /// `Idle` (ignored with a warning) or `Refused` (only its default value is accepted).
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let is_one_of = |names: &[&str]| args.flags.iter().any(|flag| names.contains(&flag.as_str()));
     if is_one_of(&["-h", "-help", "--help"]) {
         return super::output::line(help().trim_end());

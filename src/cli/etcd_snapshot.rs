@@ -12,9 +12,9 @@ use k3sup_rs_node::node::snapshots::api::{
     SnapshotApiResponse, SnapshotList, SnapshotOperation, SnapshotRequest, rfc3339,
 };
 use k3sup_rs_node::node::wire::WireSecret;
+use k3sup_rs_ops::snapshot_api::SnapshotApi;
 
 use super::output;
-use crate::ops::snapshot_api::SnapshotApi;
 
 /// Arguments of `etcd-snapshot`.
 #[derive(Debug, clap::Args)]
@@ -27,7 +27,7 @@ Examples (run on a server):
   k3sup-rs etcd-snapshot prune --snapshot-retention 3
 
 The server performs the operation. Options that are not given default to the server's configuration.")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
 }
@@ -248,7 +248,7 @@ impl EtcdSnapshotOptions {
 }
 
 /// Sends the request to the server and prints the result.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let common = match &args.command {
         Command::Save(common)
         | Command::Ls { common, .. }

@@ -72,7 +72,7 @@ fn commands_in_the_docs_parse() {
 #[test]
 fn examples_in_the_help_parse() {
     fn check_examples(command: &mut clap::Command, errors: &mut Vec<String>) {
-        let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let help = command.get_after_help().map_or_default(ToString::to_string);
         for line in help.lines() {
             if let Some(error) =
                 super::examples::command(line).and_then(|arguments| parse_error(&arguments))
@@ -186,7 +186,7 @@ fn the_text_after_the_options_fits_the_width_of_the_help() {
     let root = Cli::command();
     let (mut commands, mut long_lines) = (vec![&root], Vec::new());
     while let Some(command) = commands.pop() {
-        let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let help = command.get_after_help().map_or_default(ToString::to_string);
         long_lines.extend(help.lines().filter(|line| line.chars().count() > 100).map(String::from));
         commands.extend(command.get_subcommands());
     }

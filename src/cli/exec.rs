@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::ValidationLevel;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ops::playbook_run::{PlaybookOutcome, PlaybookRun};
 use k3sup_rs_runner::event::{Event, Status};
 use parking_lot::Mutex;
 use serde_json::{Map, Value as Json, json};
 
 use super::output::{self, Format};
 use super::playbook::RunArgs;
-use crate::ops::playbook_run::{PlaybookOutcome, PlaybookRun};
 use crate::report::exec_results::{self, ExecHostResult};
 use crate::report::style::Style;
 
@@ -30,7 +30,7 @@ Examples:
 
 Hosts with identical results are grouped. Exits with 2 if the command failed on a host, and with 4
 if a host is unreachable.")]
-pub struct Args {
+pub(crate) struct Args {
     /// Host pattern: names, groups or globs; `:` adds, `:!` excludes, `:&` intersects
     #[arg(default_value = "all")]
     pattern: String,
@@ -111,7 +111,7 @@ fn escape_jinja(text: &str) -> String {
 }
 
 /// Runs the command or module and prints each host's result.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let text = args.playbook()?;
     let context = args.run.context();
     let events = Arc::new(Mutex::new(Vec::<Event>::new()));

@@ -8,7 +8,7 @@ use k3sup_rs_node_admin::Dispatcher;
 
 /// Arguments of the executor, for internal use only.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// SHA-256 of this binary in hex, as just verified by the caller
     #[arg(long, value_name = "HEX")]
     sha256: Option<String>,
@@ -18,6 +18,6 @@ pub struct Args {
 }
 
 /// Serves requests from standard input until it is closed.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     k3sup_rs_executor::serve_stdio(&Dispatcher, args.marker.as_deref(), args.sha256).await
 }

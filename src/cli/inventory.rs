@@ -6,39 +6,37 @@ use std::path::Path;
 use k3sup_rs_ansible::inventory::{Host, Inventory, ValidationLevel};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
+use k3sup_rs_ops::inventory_source;
 
 use super::output::{self, Format};
 use super::vault::VaultArgs;
-use crate::ops::inventory_source;
-#[doc(hidden)]
-pub use crate::ops::inventory_source::failure;
 use crate::report::inventory as view;
 
 /// Inventory options shared by all commands that need an inventory.
 #[derive(Clone, Debug, clap::Args)]
-pub struct InventoryArgs {
+pub(crate) struct InventoryArgs {
     /// Inventory: a YAML, INI or JSON file, a directory, an executable, a host list such as
     /// `ops@web1,web2`, or `-` for standard input; may be repeated
     #[arg(long, short, value_name = "PATH", env = "K3SUP_INVENTORY", default_value = inventory_source::DEFAULT_INVENTORY)]
-    pub inventory: Vec<String>,
+    pub(crate) inventory: Vec<String>,
     /// Set variables with the highest precedence: name=value, a YAML or JSON mapping, or @file
     #[arg(long, short, value_name = "VARS")]
-    pub extra_vars: Vec<String>,
+    pub(crate) extra_vars: Vec<String>,
     /// Vault passwords
     #[command(flatten)]
-    pub vault: VaultArgs,
+    pub(crate) vault: VaultArgs,
 }
 
 impl InventoryArgs {
     /// Reads the inventory of a cluster and prints its warnings to standard error.
-    pub fn load(&self) -> Result<Inventory, Failure> {
+    pub(crate) fn load(&self) -> Result<Inventory, Failure> {
         self.read(ValidationLevel::Cluster)
     }
 
     /// Reads the inventory, validates it to `level` and prints its warnings to standard error.
     /// `level` is the intended use: `Names` to list hosts, `Hosts` to run tasks, or `Cluster` to
     /// build a cluster.
-    pub fn read(&self, level: ValidationLevel) -> Result<Inventory, Failure> {
+    pub(crate) fn read(&self, level: ValidationLevel) -> Result<Inventory, Failure> {
         let inventory = read(&self.inventory, &self.extra_vars, &self.vault, None, level)?;
         if inventory.built_in {
             let path = self.inventory.join(",");
@@ -52,7 +50,7 @@ impl InventoryArgs {
 }
 
 /// Reads inventories, including the variables in the playbook's directory if one is given.
-pub fn read(
+pub(crate) fn read(
     sources: &[String],
     extra_vars: &[String],
     vault: &VaultArgs,
@@ -69,7 +67,7 @@ Examples:
   k3sup-rs inventory list -i inventories/lab.yaml
   k3sup-rs inventory list -i inventory.yaml --limit 'servers:!server2' --output json
   k3sup-rs inventory host server1 -i inventory.yaml   show its variables and their sources")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
 }
@@ -109,7 +107,7 @@ enum Command {
 }
 
 /// Runs the command.
-pub fn run(args: &Args) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     match &args.command {
         Command::List { inventory, limit, output: format } => list(
             &inventory.read(ValidationLevel::Names)?,

@@ -5,14 +5,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::kubeconfig::{self, KubeconfigRequest, to_yaml};
 
 use super::output::{self, Format};
 use super::target::Target;
-#[doc(hidden)]
-pub use crate::compat::cli_kubeconfig::*;
-use crate::ops::kubeconfig::{self, KubeconfigRequest};
-#[doc(hidden)]
-pub use crate::ops::kubeconfig::{fetch, save_to_state_dir, to_yaml};
 
 /// Arguments of `kubeconfig`.
 #[derive(Debug, clap::Args)]
@@ -25,7 +21,7 @@ Examples:
 An existing context gets the new address, CA and credentials. The file keeps its other entries,
 its mode, owner and links, but not its comments. The previous contents are backed up next to it,
 readable only by you.")]
-pub struct Args {
+pub(crate) struct Args {
     /// Cluster options
     #[command(flatten)]
     target: Target,
@@ -47,7 +43,7 @@ pub struct Args {
 }
 
 /// Fetches the kubeconfig and merges or prints it.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let request = KubeconfigRequest { context_name: args.context, server: args.server };
     let config = kubeconfig::get(&args.target.context(Format::Text), &request).await?;
     if args.print {

@@ -18,7 +18,7 @@ Examples:
   k3sup-rs lab kill server1    simulate a power failure
   k3sup-rs lab start server1   start the host and its services again
   k3sup-rs lab rm --yes        remove the lab and all its data")]
-pub enum Command {
+pub(crate) enum Command {
     /// List lab hosts
     Ls {
         /// Output format
@@ -44,7 +44,7 @@ pub enum Command {
 
 /// A selection of lab hosts.
 #[derive(Debug, clap::Args)]
-pub struct Hosts {
+pub(crate) struct Hosts {
     /// Host names [default: all hosts of the lab]
     names: Vec<String>,
     /// Lab name; required if there are several labs
@@ -54,18 +54,18 @@ pub struct Hosts {
 
 /// Arguments of the hidden command that runs a lab host.
 #[derive(Debug, clap::Args)]
-pub struct DaemonArgs {
+pub(crate) struct DaemonArgs {
     /// Root directory of the lab host
     root: PathBuf,
 }
 
 /// Runs a lab host in the foreground.
-pub async fn daemon(args: DaemonArgs) -> Result<(), Failure> {
+pub(crate) async fn daemon(args: DaemonArgs) -> Result<(), Failure> {
     lab::run_daemon(&args.root).await.map_err(|error| failure(&error))
 }
 
 /// Runs a lab command.
-pub fn run(command: &Command) -> Result<(), Failure> {
+pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Ls { output } => list(*output),
         Command::Stop(selection) => for_each_host(selection, "stopped", hosts::stop),

@@ -6,16 +6,16 @@ use std::path::Path;
 
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ops::playbook_run::Purpose;
 use k3sup_rs_runner::reach::fleet;
 use k3sup_rs_runner::{ListedPlay, Options, inspect_run, list};
 
 use super::output::{self, Format};
 use super::playbook::RunArgs;
-use crate::ops::playbook_run::Purpose;
 
 /// Options that inspect a playbook instead of running it.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
-pub struct Listing {
+pub(crate) struct Listing {
     /// Check the syntax of the playbook, its roles and templates without running it
     #[arg(long)]
     syntax_check: bool,

@@ -1,63 +1,61 @@
 //! The command-line interface. Each command has one file, which turns its arguments into a typed
 //! request for the modules that do the work.
 
-pub mod adopt;
-pub mod agent;
-pub mod authoring;
-pub mod bundle;
-pub mod certificate;
-#[doc(hidden)]
-pub mod clusters;
-pub mod completion;
+mod adopt;
+mod agent;
+mod authoring;
+mod bundle;
+mod certificate;
+mod completion;
 mod default_inventory;
-pub mod defrag;
-pub mod doctor;
+mod defrag;
+mod doctor;
 mod embed;
-pub mod etcd;
-pub mod etcd_snapshot;
+mod etcd;
+mod etcd_snapshot;
 #[cfg(test)]
 mod examples;
-pub mod exec;
+mod exec;
 mod help;
-pub mod host;
-pub mod inventory;
+mod host;
+mod inventory;
 mod k3s;
-pub mod k3sup;
-pub mod kubeconfig;
-pub mod lab;
-pub mod listing;
+mod k3sup;
+mod kubeconfig;
+mod lab;
+mod listing;
 mod logs;
-pub mod nodes;
+mod nodes;
 mod observer;
 mod options;
-pub mod os;
-pub mod output;
-pub mod play;
-pub mod playbook;
+mod os;
+mod output;
+mod play;
+mod playbook;
 mod power;
-pub mod preflight;
-pub mod prompt;
-pub mod reboot;
-pub mod remove;
-pub mod render;
-pub mod replace;
-pub mod report;
-pub mod reset;
-pub mod restart;
-pub mod restore;
-pub mod runs;
-pub mod secrets_encrypt;
-pub mod server;
-pub mod snapshot;
-pub mod snapshot_flags;
-pub mod status;
-pub mod target;
-pub mod token;
-pub mod up;
-pub mod upgrade;
+mod preflight;
+mod prompt;
+mod reboot;
+mod remove;
+mod render;
+mod replace;
+mod report;
+mod reset;
+mod restart;
+mod restore;
+mod runs;
+mod secrets_encrypt;
+mod server;
+mod snapshot;
+mod snapshot_flags;
+mod status;
+mod target;
+mod token;
+mod up;
+mod upgrade;
 mod vault;
-pub mod verify;
-pub mod version;
+mod verify;
+mod version;
 mod volume;
 
 use std::path::Path;
@@ -65,12 +63,8 @@ use std::path::Path;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 pub use embed::run_if_invoked;
 use k3sup_rs_core::error::{ExitCode, Failure};
-pub use k3sup_rs_etcdctl as etcdctl;
-
-#[doc(hidden)]
-pub use crate::compat::cli::*;
-#[doc(hidden)]
-pub use crate::ops::ansible_cfg;
+use k3sup_rs_etcdctl as etcdctl;
+use k3sup_rs_ops::ansible_cfg;
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -87,17 +81,16 @@ Exit codes: 0 ok, 1 error, 2 host failed, 4 unreachable, 5 bad input, 6 refused 
 /// Install and operate highly available Kubernetes clusters over SSH: K3s or upstream Kubernetes
 #[derive(Debug, Parser)]
 #[command(name = "k3sup-rs", version = k3sup_rs_core::version::current_version(), after_help = AFTER_HELP, propagate_version = true)]
-#[command(subcommands = ExtraCommand::definitions())]
-pub struct Cli {
+struct Cli {
     /// The command to run.
     #[command(subcommand)]
-    pub command: Command,
+    command: Command,
 }
 
 /// The commands.
 #[derive(Debug, Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "one value exists, and the variants are public")]
-pub enum Command {
+#[expect(clippy::large_enum_variant, reason = "only one value exists")]
+enum Command {
     /// Write an inventory, the file that describes a cluster
     Init(Box<authoring::init::Args>),
     /// Print the JSON Schema of an inventory, for editors
@@ -201,11 +194,6 @@ pub enum Command {
     Man(completion::ManArgs),
     /// Print the version and the supported protocol versions
     Version(version::Args),
-}
-
-/// Further commands. New ones go here, because [`Command`] is public and exhaustive.
-#[derive(Debug, Subcommand)]
-enum ExtraCommand {
     /// Print the logs of the nodes and load balancers, merged by time
     Logs(logs::Args),
     /// List, back up and restore the files of local volumes
@@ -220,29 +208,13 @@ enum ExtraCommand {
     HostTask(host::task::Command),
 }
 
-impl ExtraCommand {
-    fn definitions() -> Vec<clap::Command> {
-        let parent = Self::augment_subcommands(clap::Command::default());
-        parent.get_subcommands().cloned().collect()
-    }
-
-    fn run(self) -> Result<(), Failure> {
-        match self {
-            Self::Logs(args) => block_on(logs::run(args)),
-            Self::Volume(command) => block_on(volume::run(command)),
-            Self::Stop(args) => block_on(power::stop(args)),
-            Self::Start(args) => block_on(power::start(args)),
-            Self::HostTask(command) => block_on(host::task::run(command)),
-        }
-    }
-}
-
-/// Parses the process's arguments, runs the command and returns the exit code.
-pub fn main() -> u8 {
+/// Runs the `k3sup-rs` command line with the process's arguments, and returns its exit code.
+pub fn run_command_line() -> u8 {
     let arguments = arguments();
-    let parsed = match parse(&arguments) {
-        Ok(matches) => match default_inventory::with_inventory(arguments, &matches) {
-            Ok(Some(arguments)) => parse(&arguments),
+    let mut root = help::with_groups(Cli::command());
+    let parsed = match parse(&mut root, &arguments) {
+        Ok(matches) => match default_inventory::with_inventory(arguments, &root, &matches) {
+            Ok(Some(arguments)) => parse(&mut root, &arguments),
             Ok(None) => Ok(matches),
             Err(failure) => return report_result(Err(failure)),
         },
@@ -251,11 +223,7 @@ pub fn main() -> u8 {
     let outcome = parsed.and_then(|mut matches| {
         let inventories = help::hints::inventory_arguments(&matches);
         let is_brief = is_brief(&matches);
-        let outcome = if matches.subcommand_name().is_some_and(ExtraCommand::has_subcommand) {
-            ExtraCommand::from_arg_matches_mut(&mut matches).map(ExtraCommand::run)
-        } else {
-            Cli::from_arg_matches_mut(&mut matches).map(|cli| run(cli.command))
-        };
+        let outcome = Cli::from_arg_matches_mut(&mut matches).map(|cli| run(cli.command));
         let finish = |result: Result<(), Failure>| {
             result.and_then(|()| output::finish()).map_err(|mut failure| {
                 if is_brief {
@@ -280,22 +248,19 @@ fn is_brief(matches: &clap::ArgMatches) -> bool {
     }
 }
 
-/// Parses `arguments`, with the commands grouped in the help and with tips in errors.
-fn parse(arguments: &[std::ffi::OsString]) -> Result<clap::ArgMatches, clap::Error> {
-    help::with_groups(Cli::command()).try_get_matches_from(arguments).map_err(|error| {
-        let root = Cli::command();
-        let mut command = &root;
+/// Parses `arguments`, with tips in errors.
+fn parse(
+    root: &mut clap::Command,
+    arguments: &[std::ffi::OsString],
+) -> Result<clap::ArgMatches, clap::Error> {
+    root.try_get_matches_from_mut(arguments).map_err(|error| {
+        let mut command = &*root;
         for name in arguments.iter().skip(1) {
             let Some(subcommand) = command.find_subcommand(name) else { break };
             command = subcommand;
         }
         help::with_tip(error, command)
     })
-}
-
-/// Runs the `k3sup-rs-executor` command line and returns its exit code.
-pub fn executor() -> u8 {
-    k3sup_rs_executor::standalone_main()
 }
 
 /// Prints the failure, if any, and returns the exit code.
@@ -326,11 +291,6 @@ fn arguments() -> Vec<std::ffi::OsString> {
     let alias = known.into_iter().find(|(known, _)| name.is_some_and(|name| name == *known));
     if let Some((_, command)) = alias {
         arguments.insert(1, command.into());
-    }
-    // `snapshot restore` is `restore`. The released enum of subcommands cannot gain a variant.
-    if matches!(arguments.as_slice(), [_, first, second, ..] if first == "snapshot" && second == "restore")
-    {
-        arguments.remove(1);
     }
     arguments
 }
@@ -392,6 +352,11 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Init(args) => authoring::init::run(&args),
         Command::Schema(args) => authoring::schema::run(&args),
         Command::Version(args) => version::run(&args),
+        Command::Logs(args) => block_on(logs::run(args)),
+        Command::Volume(command) => block_on(volume::run(command)),
+        Command::Stop(args) => block_on(power::stop(args)),
+        Command::Start(args) => block_on(power::start(args)),
+        Command::HostTask(command) => block_on(host::task::run(command)),
     }
 }
 

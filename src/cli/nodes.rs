@@ -1,10 +1,10 @@
 //! `k3sup-rs nodes`: lists the nodes of a cluster, like `kubectl get nodes`.
 
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::{journal, status};
 
 use super::output::{self, Format};
 use super::target::Target;
-use crate::ops::{journal, status};
 use crate::report;
 
 /// Arguments of `nodes`.
@@ -12,7 +12,7 @@ use crate::report;
 #[command(
     after_help = "Examples:\n  k3sup-rs nodes -i inventory.yaml\n  k3sup-rs nodes -i inventory.yaml --wide"
 )]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     target: Target,
     /// Also show addresses, operating system and kernel
@@ -24,7 +24,7 @@ pub struct Args {
 }
 
 /// Queries the servers and prints the node list.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let context = args.target.context(args.output);
     let overview = status::node_overview(&context, &context.inventory()?).await?;
     for problem in &overview.problems {

@@ -1,14 +1,14 @@
 //! `k3sup-rs os upgrade`: upgrades packages and kernels, one host at a time, without an outage.
 
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::maintenance::{OsUpgradeRequest, upgrade_os};
 
-use super::options::DrainArgs;
+use super::options::{DrainArgs, VerificationArgs};
 use super::playbook::{self, RunArgs};
-use crate::ops::maintenance::{OsUpgradeRequest, upgrade_os};
 
 /// Subcommands of `os`.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub(crate) enum Command {
     /// Upgrade packages and kernels, one host at a time, and reboot those that need it
     Upgrade(Upgrade),
 }
@@ -23,8 +23,7 @@ Examples:
 
 Supports apt, dnf and apk. Hosts that are up to date are skipped. The run stops at the first host
 that does not come back.")]
-#[command(arg = crate::cli::playbook::keep_changes())]
-pub struct Upgrade {
+pub(crate) struct Upgrade {
     /// Do not reboot any host
     #[arg(long)]
     no_reboot: bool,
@@ -32,14 +31,16 @@ pub struct Upgrade {
     #[command(flatten)]
     run: RunArgs,
     #[command(flatten)]
+    verification: VerificationArgs,
+    #[command(flatten)]
     drain: DrainArgs,
 }
 
 /// Asks for confirmation, then upgrades the hosts.
-pub async fn run(command: Command) -> Result<(), Failure> {
+pub(crate) async fn run(command: Command) -> Result<(), Failure> {
     let Command::Upgrade(args) = command;
     upgrade_os(
-        &args.drain.apply(&args.run.context()),
+        &args.run.context_with(&[&args.verification, &args.drain]),
         OsUpgradeRequest { no_reboot: args.no_reboot },
     )
     .await?;

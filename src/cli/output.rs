@@ -3,18 +3,15 @@
 use std::sync::Mutex;
 
 use clap::ValueEnum;
-pub use k3sup_rs_terminal::output::{
-    error, json, line, progress_display, size, supports_colour, with_progress_hidden, write_all,
+pub(crate) use k3sup_rs_ops::units::{age, bytes};
+pub(crate) use k3sup_rs_terminal::output::{
+    error, json, line, size, supports_colour, with_progress_hidden, write_all,
 };
-pub use k3sup_rs_terminal::table::{boxed, render, table, table_of};
-
-#[doc(hidden)]
-pub use crate::compat::cli_output::*;
-pub use crate::ops::units::{age, bytes};
+pub(crate) use k3sup_rs_terminal::table::{render, table};
 
 /// The output format of a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub(crate) enum Format {
     /// Human-readable text and tables.
     #[default]
     Text,

@@ -5,10 +5,10 @@ mod options;
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ops::playbook_run::{PlaybookRun, Purpose};
 
-pub use self::options::AnsibleOptions;
+pub(crate) use self::options::AnsibleOptions;
 use super::playbook::RunArgs;
-use crate::ops::playbook_run::{PlaybookRun, Purpose};
 
 /// Arguments of `play`.
 #[derive(Debug, clap::Args)]
@@ -25,46 +25,46 @@ Templates and files are looked up next to the playbook and in its templates/ and
 For the built-in modules, hosts need only sshd and a POSIX shell, not Python. See
 docs/guide/playbooks.md and docs/reference/modules.md."
 )]
-pub struct Args {
+pub(crate) struct Args {
     /// Playbook file
-    pub playbook: PathBuf,
+    pub(crate) playbook: PathBuf,
     /// Playbooks to run afterwards, unless a host has failed
     #[arg(value_name = "PLAYBOOK")]
-    pub more_playbooks: Vec<PathBuf>,
+    pub(crate) more_playbooks: Vec<PathBuf>,
     /// User to log in as, unless the inventory or playbook sets one
     #[arg(long, short)]
-    pub user: Option<String>,
+    pub(crate) user: Option<String>,
     /// Private SSH key to log in with, unless the inventory sets one
     #[arg(long = "ssh-key", aliases = ["private-key", "key-file"], value_name = "FILE")]
-    pub private_key: Option<String>,
+    pub(crate) private_key: Option<String>,
     /// Run tasks with privilege escalation, unless the playbook overrides it
     #[arg(long = "become", short = 'b')]
-    pub becomes: bool,
+    pub(crate) becomes: bool,
     /// User to become [default: root]
     #[arg(long, value_name = "USER")]
-    pub become_user: Option<String>,
+    pub(crate) become_user: Option<String>,
     /// Run handlers even on hosts that failed
     #[arg(long)]
-    pub force_handlers: bool,
+    pub(crate) force_handlers: bool,
     /// Connection type, unless the inventory or playbook sets one
     #[arg(long, short, value_parser = ["ssh", "smart", "paramiko", "local", "docker", "podman"])]
-    pub connection: Option<String>,
+    pub(crate) connection: Option<String>,
     /// Start at the first task with this name
     #[arg(long, value_name = "NAME")]
-    pub start_at_task: Option<String>,
+    pub(crate) start_at_task: Option<String>,
     /// The other options of `ansible-playbook`
     #[command(flatten)]
-    pub ansible_options: AnsibleOptions,
+    pub(crate) ansible_options: AnsibleOptions,
     /// Listing options
     #[command(flatten)]
-    pub listing: super::listing::Listing,
+    pub(crate) listing: super::listing::Listing,
     /// Run options
     #[command(flatten)]
-    pub run: RunArgs,
+    pub(crate) run: RunArgs,
 }
 
 /// Runs the playbook. `Purpose::Own` marks it as a user's playbook rather than a built-in one.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let (directory, name) = split_playbook_path(&args.playbook)?;
     for path in &args.more_playbooks {
         require_same_variable_files(&directory, &split_playbook_path(path)?.0)?;

@@ -4,11 +4,11 @@ use std::io::IsTerminal as _;
 
 use k3sup_rs_cluster::checks::{Finding, exit_code};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::preflight::{PreflightRequest, preflight};
 use serde::Serialize;
 
 use super::output::{self, Format};
 use super::target::Target;
-use crate::ops::preflight::{PreflightRequest, preflight};
 use crate::report;
 use crate::report::style::Style;
 
@@ -29,7 +29,7 @@ lists all checks and their thresholds. `up` runs the same checks on hosts whose 
 
 Exits with 0 if a cluster can be created, 2 if a host fails a check, 4 if a host is unreachable, 5
 if settings differ, and 6 if `up` would be refused as unsafe. See docs/reference/exit-codes.md.")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     target: Target,
     /// Limit to hosts matching a pattern, such as `agents`, `server1,server2` or `all:!agent3`
@@ -50,7 +50,7 @@ pub struct Args {
 }
 
 /// Runs the checks and prints the findings.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let mut context = args.target.context(args.output);
     context.options.limit = args.limit;
     context.options.assume_yes = args.yes;

@@ -14,7 +14,7 @@ use super::output::with_progress_hidden;
 const PASSWORD_BYTES_MAX: usize = 4096;
 
 /// Asks a yes-or-no question, unless `yes` is set. Without a terminal, the answer is no.
-pub fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
+pub(crate) fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
     if yes {
         return Ok(());
     }
@@ -34,19 +34,19 @@ pub fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
 
 /// Options that prompt for passwords before a run, once for all hosts.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
-pub struct Passwords {
+pub(crate) struct Passwords {
     /// Prompt for the SSH password
     #[arg(long, short = 'k')]
-    pub ask_pass: bool,
+    pub(crate) ask_pass: bool,
     /// Prompt for the privilege escalation password; leave it empty to reuse the SSH password
     #[arg(long, short = 'K')]
-    pub ask_become_pass: bool,
+    pub(crate) ask_become_pass: bool,
 }
 
 impl Passwords {
     /// Prompts for the requested passwords. Without a terminal, reads one line of standard input
     /// for each, the SSH password first.
-    pub fn ask(self) -> Result<LoginOptions, Failure> {
+    pub(crate) fn ask(self) -> Result<LoginOptions, Failure> {
         let password = self.ask_pass.then(|| read_secret("SSH password")).transpose()?;
         let mut become_password =
             self.ask_become_pass.then(|| read_secret("become password")).transpose()?;
@@ -78,7 +78,7 @@ fn read_secret(label: &str) -> Result<Secret, Failure> {
 
 /// Prompts for a non-empty secret, with confirmation if `confirm_entry` is set. Without a terminal,
 /// reads a line of standard input.
-pub fn new_secret(label: &str, confirm_entry: bool) -> Result<Secret, Failure> {
+pub(crate) fn new_secret(label: &str, confirm_entry: bool) -> Result<Secret, Failure> {
     let password = if confirm_entry && std::io::stdin().is_terminal() {
         let confirmation_prompt = format!("{label}, again");
         let input = dialoguer::Password::new()

@@ -1,10 +1,10 @@
 //! `k3sup-rs reboot`: reboots the hosts that need it, one at a time, without an outage.
 
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::maintenance::{RebootRequest, reboot};
 
-use super::options::DrainArgs;
+use super::options::{DrainArgs, VerificationArgs};
 use super::playbook::{self, RunArgs};
-use crate::ops::maintenance::{RebootRequest, reboot};
 
 /// Arguments of `reboot`.
 #[derive(Debug, clap::Args)]
@@ -18,9 +18,10 @@ A host needs a reboot if the system says so (`/run/reboot-required`, `needs-rest
 kernel is installed. A server is rebooted only if the others keep quorum without it, and the next
 one waits until it is voting again. Each node is drained first, and the next one waits until the
 evicted pods are ready again. `--check` names the disruption budgets and pods that would block.")]
-#[command(arg = crate::cli::playbook::keep_changes())]
-#[command(arg = playbook::hosts("Hosts or groups to reboot, as with --all and --limit"))]
-pub struct Args {
+pub(crate) struct Args {
+    /// Hosts or groups to reboot, as with --all and --limit
+    #[arg(value_name = "NODE", conflicts_with = "limit")]
+    nodes: Vec<String>,
     /// Also reboot hosts that do not need it
     #[arg(long)]
     all: bool,
@@ -28,13 +29,16 @@ pub struct Args {
     #[command(flatten)]
     run: RunArgs,
     #[command(flatten)]
+    verification: VerificationArgs,
+    #[command(flatten)]
     drain: DrainArgs,
 }
 
 /// Asks for confirmation, then reboots the hosts.
-pub async fn run(mut args: Args) -> Result<(), Failure> {
-    let all = args.all || !args.run.occurrences.operands.is_empty();
-    args.run.limit_to_operands();
-    reboot(&args.drain.apply(&args.run.context()), RebootRequest { all }).await?;
+pub(crate) async fn run(mut args: Args) -> Result<(), Failure> {
+    let all = args.all || !args.nodes.is_empty();
+    args.run.limit_to(&args.nodes);
+    reboot(&args.run.context_with(&[&args.verification, &args.drain]), RebootRequest { all })
+        .await?;
     playbook::print_next_step(&args.run, "To check the nodes:", "status")
 }

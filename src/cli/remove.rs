@@ -2,11 +2,11 @@
 
 use k3sup_rs_ansible::inventory::HostMention;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::membership::remove;
 
-use super::options::DrainArgs;
+use super::options::{DrainArgs, ReviewArgs, VerificationArgs};
 use super::output::{self, Format};
 use super::playbook::RunArgs;
-use crate::ops::membership::remove_nodes;
 
 /// The warning that explains why a removed node must also leave the inventory.
 pub(super) const REJOIN_WARNING: &str =
@@ -27,32 +27,31 @@ balancers and the `server:` setting, and also applies any other changes in the i
 
 Afterwards, the command prints the lines to delete from the inventory. While the node is listed
 there, `up` adds it back.")]
-#[command(arg = crate::cli::playbook::accept_inventory())]
-#[command(arg = crate::cli::playbook::keep_changes())]
-#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
-pub struct Args {
-    /// Node to remove
-    pub node: String,
-    /// Further nodes to remove
-    #[arg(value_name = "NODE")]
-    more_nodes: Vec<String>,
+#[command(mut_arg("limit", crate::cli::options::hide_refused))]
+pub(crate) struct Args {
+    /// Nodes to remove
+    #[arg(value_name = "NODE", required = true)]
+    nodes: Vec<String>,
     /// Run options
     #[command(flatten)]
-    pub run: RunArgs,
+    pub(crate) run: RunArgs,
+    #[command(flatten)]
+    review: ReviewArgs,
+    #[command(flatten)]
+    verification: VerificationArgs,
     #[command(flatten)]
     drain: DrainArgs,
 }
 
 /// Asks for confirmation, then removes the nodes.
-pub async fn run(args: Args) -> Result<(), Failure> {
-    let names: Vec<&str> =
-        std::iter::once(&args.node).chain(&args.more_nodes).map(String::as_str).collect();
-    let context = args.drain.apply(&args.run.context());
-    let lines = remove_nodes(&context, &names).await?.inventory_lines;
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
+    let names: Vec<&str> = args.nodes.iter().map(String::as_str).collect();
+    let context = args.run.context_with(&[&args.review, &args.verification, &args.drain]);
+    let lines = remove(&context, &names).await?.inventory_lines;
     if lines.is_empty() {
         return Ok(());
     }
-    let (verb, pronoun, advice) = if args.more_nodes.is_empty() {
+    let (verb, pronoun, advice) = if names.len() == 1 {
         ("was", "it", REJOIN_WARNING)
     } else {
         ("were", "them", "While they are in the inventory, `k3sup-rs up` adds them back.")

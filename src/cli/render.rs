@@ -4,13 +4,13 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::inventory_source::DEFAULT_INVENTORY;
+use k3sup_rs_ops::render::{HostFile, RenderRequest, render_with_current_token};
+use k3sup_rs_ops::{Context, RunOptions};
 
 use super::inventory::InventoryArgs;
 use super::observer::Terminal;
 use super::output;
-use crate::ops::inventory_source::DEFAULT_INVENTORY;
-use crate::ops::render::{HostFile, RenderRequest, render_with_current_token};
-use crate::ops::{Context, RunOptions};
 
 /// Arguments of `render`.
 #[derive(Debug, clap::Args)]
@@ -23,7 +23,7 @@ Examples:
 
 The host is not inspected, so it is assumed to run Debian with systemd and to have no data yet.
 Override these facts with -e, for example `-e ansible_os_family=Alpine`.")]
-pub struct Args {
+pub(crate) struct Args {
     /// File to render
     what: RenderTarget,
     #[command(flatten)]
@@ -85,7 +85,7 @@ impl RenderTarget {
 }
 
 /// Prints the file.
-pub fn run(args: &Args) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let inventory = args.inventory.load()?;
     let mut options = RunOptions::new(DEFAULT_INVENTORY);
     options.playbook_dir.clone_from(&args.playbook_dir);

@@ -1,12 +1,12 @@
 //! `k3sup-rs replace NODE`: replaces a failed or damaged node with a fresh one.
 
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::Preflight;
+use k3sup_rs_ops::membership::{ReplaceRequest, Replacement, replace};
 
-use super::options::DrainArgs;
+use super::options::{DrainArgs, ReviewArgs, VerificationArgs};
 use super::playbook::RunArgs;
 use super::remove::{REJOIN_WARNING, print_inventory_edit};
-use crate::ops::Preflight;
-use crate::ops::membership::{ReplaceRequest, Replacement, replace};
 
 /// Arguments of `replace`.
 #[derive(Debug, clap::Args)]
@@ -21,33 +21,37 @@ node joins as a learner and is then promoted to a voter. If the replacement is a
 old node still works, the new node joins first. The load balancers and the `server:` setting of the
 other nodes are updated. The replacement is refused if it would break quorum. If the command is
 interrupted, run it again.")]
-#[command(arg = crate::cli::playbook::accept_inventory())]
-#[command(arg = crate::cli::playbook::keep_changes())]
-#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
-pub struct Args {
+#[command(mut_arg("limit", crate::cli::options::hide_refused))]
+pub(crate) struct Args {
     /// Node to replace
-    pub node: String,
+    pub(crate) node: String,
     /// New address of the node, or the name of another host in the inventory
     #[arg(long, value_name = "HOST")]
-    pub with: Option<String>,
+    pub(crate) with: Option<String>,
     /// Skip the preflight checks on the joining host
     #[arg(long)]
-    pub skip_preflight: bool,
+    pub(crate) skip_preflight: bool,
     /// Continue despite a failed preflight check (slow disk, clock skew, unreachable port)
     #[arg(long)]
-    pub force: bool,
+    pub(crate) force: bool,
     /// Run options
     #[command(flatten)]
-    pub run: RunArgs,
+    pub(crate) run: RunArgs,
+    #[command(flatten)]
+    review: ReviewArgs,
+    #[command(flatten)]
+    verification: VerificationArgs,
     #[command(flatten)]
     drain: DrainArgs,
 }
 
 /// Replaces the node and prints what must change in the inventory.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let preflight = Preflight { skip: args.skip_preflight, force: args.force };
     let request = ReplaceRequest { node: args.node, with: args.with, preflight };
-    let outcome = replace(&args.drain.apply(&args.run.context()), &request).await?;
+    let outcome =
+        replace(&args.run.context_with(&[&args.review, &args.verification, &args.drain]), &request)
+            .await?;
     let node = request.node;
     let (heading, advice) = match outcome.replacement {
         Replacement::SameHost => return Ok(()),

@@ -6,11 +6,11 @@ use k3sup_rs_ansible::inventory::Connection;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
+use k3sup_rs_ops::verify::DRILL_FILE;
+use k3sup_rs_ops::{certificate, cluster_state, journal, status};
 
 use super::output::{self, Format};
 use super::target::Target;
-use crate::ops::verify::DRILL_FILE;
-use crate::ops::{certificate, cluster_state, journal, status};
 use crate::report::page::{Drill, Page};
 
 /// The maximum number of runs in the report.
@@ -25,16 +25,16 @@ Example:
 The report shows the cluster's topology, versions, certificates and snapshots with their dates, the
 recent runs from this machine, and the results of the last failure drill (`k3sup-rs verify`). It is
 a single file that loads no external resources.")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     target: Target,
     /// Write the report to this file [default: standard output]
-    #[arg(long, alias = "output", short_alias = 'o', value_name = "FILE", value_parser = super::options::output_file())]
+    #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
 }
 
 /// Queries all hosts and writes the report.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let context = args.target.context(Format::Text);
     let inventory = context.inventory()?;
     let connector = context.connector(&inventory)?;
@@ -60,7 +60,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         drill: drill(&inventory.cluster_name)?,
         cluster: inventory.cluster_name,
     };
-    let html = page.html_with(&overview);
+    let html = page.html(&overview);
     let Some(path) = args.file else { return output::write_all(html.as_bytes()) };
     std::fs::write(&path, html).map_err(|error| cluster_state::io_failure(&path, &error))?;
     output::line(&format!("wrote {}", path.display()))

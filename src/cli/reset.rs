@@ -1,9 +1,10 @@
 //! `k3sup-rs reset`: returns hosts to their state before `up`.
 
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::reset::reset;
 
+use super::options::DrainForceArgs;
 use super::playbook::{self, RunArgs};
-use crate::ops::reset::reset;
 
 /// Arguments of `reset`.
 #[derive(Debug, clap::Args)]
@@ -15,17 +16,22 @@ Examples:
 
 If the cluster remains, the nodes that are Ready are drained first; `-e drain=false` skips that.
 The cluster's token and the client bundle stay on this machine.")]
-#[command(arg = playbook::from_cluster("Also erase hosts that belong to the cluster of this name"))]
-#[command(arg = playbook::drain_force())]
-pub struct Args {
+pub(crate) struct Args {
     /// Run options
     #[command(flatten)]
-    pub run: RunArgs,
+    pub(crate) run: RunArgs,
+    /// Also erase hosts that belong to the cluster of this name
+    #[arg(long, value_name = "NAME", value_parser = super::options::cluster_name)]
+    from_cluster: Option<String>,
+    #[command(flatten)]
+    drain: DrainForceArgs,
 }
 
 /// Asks for confirmation, then uninstalls the nodes.
-pub async fn run(args: Args) -> Result<(), Failure> {
-    reset(&args.run.context()).await?;
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
+    let mut context = args.run.context_with(&[&args.drain]);
+    context.options.from_cluster = args.from_cluster;
+    reset(&context).await?;
     let message = "The hosts have been reset. To set them up again:";
     playbook::print_next_step(&args.run, message, "up")
 }

@@ -1,9 +1,10 @@
 //! `k3sup-rs restart`: restarts every node, one server at a time, without an outage.
 
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::maintenance::restart;
 
+use super::options::VerificationArgs;
 use super::playbook::{self, RunArgs};
-use crate::ops::maintenance::restart;
 
 /// Arguments of `restart`.
 #[derive(Debug, clap::Args)]
@@ -17,17 +18,20 @@ Examples:
 A server is stopped only if the cluster is safe without it: enough other voters are caught up, and
 no member is joining. The server transfers leadership first, and the next one waits until it is
 voting again and has caught up.")]
-#[command(arg = crate::cli::playbook::keep_changes())]
-#[command(arg = playbook::hosts("Hosts or groups to restart, as with --limit [default: all]"))]
-pub struct Args {
+pub(crate) struct Args {
+    /// Hosts or groups to restart, as with --limit [default: all]
+    #[arg(value_name = "NODE", conflicts_with = "limit")]
+    nodes: Vec<String>,
     /// Run options
     #[command(flatten)]
-    pub run: RunArgs,
+    pub(crate) run: RunArgs,
+    #[command(flatten)]
+    verification: VerificationArgs,
 }
 
 /// Asks for confirmation, then restarts the nodes.
-pub async fn run(mut args: Args) -> Result<(), Failure> {
-    args.run.limit_to_operands();
-    restart(&args.run.context()).await?;
+pub(crate) async fn run(mut args: Args) -> Result<(), Failure> {
+    args.run.limit_to(&args.nodes);
+    restart(&args.run.context_with(&[&args.verification])).await?;
     playbook::print_next_step(&args.run, "To check the nodes:", "status")
 }

@@ -2,13 +2,16 @@
 
 use k3sup_rs_cluster::fence::FenceOperation;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ops::restore::{self, RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
 use serde_json::json;
 
+use super::options::ReviewArgs;
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 use super::snapshot::BundleKey;
-pub use super::snapshot::namespace::NamespaceArgs;
-use crate::ops::restore::{self, RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
+pub(crate) use super::snapshot::namespace::NamespaceArgs;
+
+const INSTEAD_OF_OPERAND: [&str; 3] = ["snapshot", "resume", "rollback"];
 
 /// Arguments of `restore`.
 #[derive(Debug, clap::Args)]
@@ -17,7 +20,7 @@ Examples:
   k3sup-rs restore latest --namespace shop         only one namespace; stops nothing
   k3sup-rs restore latest -n shop --only secret/db
   k3sup-rs restore latest                          the newest on any server or in S3
-  k3sup-rs restore on-demand-server1-1790000000
+  k3sup-rs restore --snapshot on-demand-server1-1790000000
   k3sup-rs restore ./snapshot.db                   a local file
   k3sup-rs restore backup.age --identity key.txt   a bundle from `snapshot fetch`
   k3sup-rs restore s3://bucket/folder/on-demand-server1-1790000000
@@ -28,43 +31,38 @@ Examples:
 Without --namespace, the whole cluster returns to the snapshot. All checks run while it is still up.
 Then every server is fenced and stopped, one is restored, and the others join it with an empty
 store. Old data is moved aside on each server (server/db/etcd-old-*) and never deleted.")]
-#[command(arg = crate::cli::playbook::accept_inventory())]
-#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
-#[command(arg = snapshot_operand())]
-pub struct Args {
-    /// The former spelling of the argument SNAPSHOT
-    #[arg(long, short, hide = true)]
-    pub snapshot: Option<String>,
+#[command(mut_arg("limit", crate::cli::options::hide_refused))]
+pub(crate) struct Args {
+    /// Snapshot to restore: `latest`, the name of one on a server or in S3, a local snapshot or
+    /// bundle file, or `s3://BUCKET/FOLDER/NAME`
+    #[arg(value_name = "SNAPSHOT", required_unless_present_any = INSTEAD_OF_OPERAND, conflicts_with_all = INSTEAD_OF_OPERAND)]
+    operand: Option<String>,
+    /// Snapshot to restore, like the argument SNAPSHOT
+    #[arg(long, short, value_name = "NAME")]
+    pub(crate) snapshot: Option<String>,
     /// Server to restore first, and the only server that is searched for SNAPSHOT [default: the one that has the snapshot, otherwise the first server]
     #[arg(long, value_name = "SERVER")]
-    pub to: Option<String>,
+    pub(crate) to: Option<String>,
     /// Continue without this unreachable server; may be repeated
     #[arg(long, value_name = "SERVER", value_delimiter = ',')]
-    pub leave_out: Vec<String>,
+    pub(crate) leave_out: Vec<String>,
     /// Resume an interrupted restore, and rejoin servers that came back with old data
     #[arg(long, conflicts_with_all = ["snapshot", "rollback", "to", "identity", "passphrase_file"])]
-    pub resume: bool,
+    pub(crate) resume: bool,
     /// Roll back to the data from before the last restore
     #[arg(long, conflicts_with_all = ["snapshot", "to", "identity", "passphrase_file"])]
-    pub rollback: bool,
+    pub(crate) rollback: bool,
     /// Options for restoring one namespace
     #[command(flatten)]
-    pub objects: NamespaceArgs,
+    pub(crate) objects: NamespaceArgs,
     /// Bundle decryption options
     #[command(flatten)]
-    pub key: BundleKey,
+    pub(crate) key: BundleKey,
     /// Run options
     #[command(flatten)]
-    pub run: RunArgs,
-}
-
-fn snapshot_operand() -> clap::Arg {
-    let help = "Snapshot to restore: `latest`, the name of one on a server or in S3, a local \
-        snapshot or bundle file, or `s3://BUCKET/FOLDER/NAME`";
-    let alternatives = ["snapshot", "resume", "rollback"];
-    super::playbook::operands("SNAPSHOT", help)
-        .required_unless_present_any(alternatives)
-        .conflicts_with_all(alternatives)
+    pub(crate) run: RunArgs,
+    #[command(flatten)]
+    review: ReviewArgs,
 }
 
 /// Arguments of `recover`.
@@ -78,29 +76,29 @@ Examples:
 Use this command when a cluster has permanently lost quorum. The server with the most recent log
 becomes the first member of a new cluster, and the others join it. If the command is interrupted,
 run it again.")]
-#[command(arg = crate::cli::playbook::accept_inventory())]
-#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
-pub struct RecoverArgs {
+#[command(mut_arg("limit", crate::cli::options::hide_refused))]
+pub(crate) struct RecoverArgs {
     /// Continue without this unreachable server; may be repeated
     #[arg(long, value_name = "SERVER", value_delimiter = ',')]
-    pub leave_out: Vec<String>,
+    pub(crate) leave_out: Vec<String>,
     /// Keep this server's data instead of that of the server with the most recent log
     #[arg(long, value_name = "SERVER")]
-    pub from: Option<String>,
+    pub(crate) from: Option<String>,
     /// Run options
     #[command(flatten)]
-    pub run: RunArgs,
+    pub(crate) run: RunArgs,
+    #[command(flatten)]
+    review: ReviewArgs,
 }
 
 /// Runs `k3sup-rs restore`.
-pub async fn run(args: Args) -> Result<(), Failure> {
-    let operand = args.run.occurrences.operands.first().cloned();
-    let snapshot = operand.or(args.snapshot).unwrap_or_default();
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
+    let snapshot = args.operand.or(args.snapshot).unwrap_or_default();
     if args.objects.is_given() {
         return args.objects.restore(snapshot, args.key, &args.run).await;
     }
     args.objects.refuse_token_file()?;
-    let context = args.run.context();
+    let context = args.run.context_with(&[&args.review]);
     let outcome = if args.rollback {
         restore::rollback(&context, &args.leave_out).await?
     } else if args.resume {
@@ -116,11 +114,14 @@ pub async fn run(args: Args) -> Result<(), Failure> {
 }
 
 /// Runs `k3sup-rs recover`.
-pub async fn recover(args: RecoverArgs) -> Result<(), Failure> {
+pub(crate) async fn recover(args: RecoverArgs) -> Result<(), Failure> {
     let mut request = RecoverRequest::default();
     request.from = args.from;
     request.leave_out = args.leave_out;
-    show_outcome(restore::recover(&args.run.context(), &request).await?, args.run.output)
+    show_outcome(
+        restore::recover(&args.run.context_with(&[&args.review]), &request).await?,
+        args.run.output,
+    )
 }
 
 /// Prints the progress of a restore. Only a check lists the steps in advance, because a run prints

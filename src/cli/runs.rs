@@ -7,18 +7,18 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ops::cluster_state;
+use k3sup_rs_ops::journal::{self, RecordedRun};
 use k3sup_rs_runner::history::{RunHistory, RunRecord, RunStatus};
 
 use super::output::{self, Format};
 use super::target::Target;
-use crate::ops::cluster_state;
-use crate::ops::journal::{self, RecordedRun};
 use crate::report::style::Style;
 use crate::report::text::{Detail, lines};
 
 /// Subcommands of `runs`.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub(crate) enum Command {
     /// List the runs, newest first
     #[command(visible_alias = "list")]
     Ls(Ls),
@@ -38,7 +38,7 @@ RESULT is ok, failed (with the exit code), running or died. A run that died was 
 to finish the remaining work. Journals are stored in $XDG_STATE_HOME/k3sup-rs/runs. Runs with
 --check have no journal. With an inventory, the list includes the changes that other operators made
 to its cluster.")]
-pub struct Ls {
+pub(crate) struct Ls {
     /// Show only runs on this cluster
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
@@ -59,7 +59,7 @@ Examples:
   k3sup-rs runs show last
   k3sup-rs runs show 1795689600-4711
   k3sup-rs runs show last --output json")]
-pub struct Show {
+pub(crate) struct Show {
     /// Run ID, a unique prefix of one, or `last` for the newest run
     run: String,
     /// Output format
@@ -70,7 +70,7 @@ pub struct Show {
 }
 
 /// Runs a `runs` subcommand.
-pub fn run(command: &Command) -> Result<(), Failure> {
+pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Ls(args) => ls(args),
         Command::Show(args) => show(args),
@@ -80,8 +80,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
 /// Returns the changes that the servers of the inventory record. This command also works offline, so
 /// it contacts them only if the inventory was named, or this machine has managed their cluster.
 fn recorded_runs(target: &Target) -> Result<Vec<RecordedRun>, Failure> {
-    let (context, is_default) =
-        (target.context(Format::Text), target.occurrences.is_default("inventory"));
+    let (context, is_default) = (target.context(Format::Text), target.inventory.is_default());
     let inventory = match context.inventory() {
         Ok(inventory)
             if !is_default || cluster_state::directory(&inventory.cluster_name)?.exists() =>

@@ -5,17 +5,18 @@ use std::path::PathBuf;
 
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
+use k3sup_rs_ops::local_node::LocalNode;
+use k3sup_rs_ops::secrets_encrypt;
 
+use super::options::VerificationArgs;
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 use super::target::Target;
-use crate::ops::local_node::LocalNode;
-use crate::ops::secrets_encrypt;
 use crate::report;
 
 /// Subcommands of `secrets-encrypt`.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub(crate) enum Command {
     /// Show whether Secrets are encrypted and whether all servers have the same keys
     Status(Status),
     /// Enable encryption on a running cluster and encrypt its Secrets
@@ -26,7 +27,7 @@ pub enum Command {
 
 /// Arguments of `secrets-encrypt status`.
 #[derive(Debug, clap::Args)]
-pub struct Status {
+pub(crate) struct Status {
     #[command(flatten)]
     target: Target,
     /// Output format
@@ -46,9 +47,8 @@ K3s servers restart one at a time, each only when the cluster is safe without it
 restart only their Kubernetes programs, and only for `rotate-keys`. If the command is interrupted,
 run it again. `enable` also compacts and defragments the store, so only earlier snapshots still
 contain Secrets in plain text. See docs/operations/secrets.md.")]
-#[command(arg = crate::cli::playbook::keep_changes())]
-#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
-pub struct Change {
+#[command(mut_arg("limit", crate::cli::options::hide_refused))]
+pub(crate) struct Change {
     /// Run options
     #[command(flatten)]
     run: RunArgs,
@@ -61,6 +61,8 @@ pub struct Change {
     /// Address of the local node
     #[arg(long, hide = true, requires = "stage")]
     server: Option<String>,
+    #[command(flatten)]
+    verification: VerificationArgs,
 }
 
 /// A step that the playbooks take on a server.
@@ -73,20 +75,24 @@ enum LocalStage {
 }
 
 /// Runs a `secrets-encrypt` subcommand.
-pub async fn run(command: Command) -> Result<(), Failure> {
+pub(crate) async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Status(args) => status(&args).await,
         Command::Enable(args @ Change { stage: Some(stage), .. })
         | Command::RotateKeys(args @ Change { stage: Some(stage), .. }) => {
             run_locally(args, stage).await
         }
-        Command::Enable(args) => secrets_encrypt::enable(&args.run.context()).await,
-        Command::RotateKeys(args) => secrets_encrypt::rotate_keys(&args.run.context()).await,
+        Command::Enable(args) => {
+            secrets_encrypt::enable(&args.run.context_with(&[&args.verification])).await
+        }
+        Command::RotateKeys(args) => {
+            secrets_encrypt::rotate_keys(&args.run.context_with(&[&args.verification])).await
+        }
     }
 }
 
 async fn run_locally(args: Change, stage: LocalStage) -> Result<(), Failure> {
-    super::certificate::refuse_cluster_options(&args.run.occurrences)?;
+    super::certificate::refuse_cluster_options(&args.run)?;
     let node = LocalNode { data_dir: args.data_dir, server: args.server };
     match stage {
         LocalStage::Add => node.rotate_encryption_key(CaRolloverStage::Trust).await,
@@ -97,7 +103,7 @@ async fn run_locally(args: Change, stage: LocalStage) -> Result<(), Failure> {
 }
 
 async fn status(args: &Status) -> Result<(), Failure> {
-    let state = secrets_encrypt::__private::report(&args.target.context(args.output)).await?;
+    let state = secrets_encrypt::status(&args.target.context(args.output)).await?;
     match args.output {
         Format::Json => output::json(&state),
         Format::Text => {

@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_node::__private::NodeArguments;
-use k3sup_rs_node::node::config::{ConfigValues, NodeCommand, ServerConfig};
+use k3sup_rs_node::node::config::{ConfigValues, NodeArguments, NodeCommand, ServerConfig};
 use k3sup_rs_node::node::server::Server;
 use k3sup_rs_node::node::{config, host, reset};
 use sd_notify::NotifyState;
@@ -30,61 +29,61 @@ server with data on disk resumes its existing membership and ignores --cluster-i
 /// Run a server: a member of the replicated store with the etcd v3 API and the supervisor.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Args {
+pub(crate) struct Args {
     /// Options shared with agents
     #[command(flatten)]
-    pub node: NodeArgs,
+    pub(crate) node: NodeArgs,
 
     /// Initialize a new cluster [env: `K3S_CLUSTER_INIT`]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
-    pub cluster_init: Option<String>,
+    pub(crate) cluster_init: Option<String>,
 
     /// Become the only member of a new cluster, using this server's data or a snapshot, then exit
     /// [env: `K3S_CLUSTER_RESET`]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
-    pub cluster_reset: Option<String>,
+    pub(crate) cluster_reset: Option<String>,
 
     /// Snapshot file for --cluster-reset to restore
     #[arg(long, value_name = "FILE")]
-    pub cluster_reset_restore_path: Option<String>,
+    pub(crate) cluster_reset_restore_path: Option<String>,
 
     /// Token that only agents can join with [env: `K3S_AGENT_TOKEN`]
     #[arg(long, value_name = "TOKEN")]
-    pub agent_token: Option<Secret>,
+    pub(crate) agent_token: Option<Secret>,
 
     /// File containing the agent token [env: `K3S_AGENT_TOKEN_FILE`]
     #[arg(long, value_name = "FILE")]
-    pub agent_token_file: Option<String>,
+    pub(crate) agent_token_file: Option<String>,
 
     /// Additional hostname or address for the server's certificate; may be repeated
     #[arg(long, value_name = "NAME")]
-    pub tls_san: Vec<String>,
+    pub(crate) tls_san: Vec<String>,
 
     /// Address that other nodes use for the supervisor [default: the first --node-ip]
     #[arg(long, value_name = "IP")]
-    pub advertise_address: Option<String>,
+    pub(crate) advertise_address: Option<String>,
 
     /// Port of the supervisor [default: 6443]
     #[arg(long, value_name = "PORT")]
-    pub https_listen_port: Option<String>,
+    pub(crate) https_listen_port: Option<String>,
 
     /// Write the client bundle to this file [env: `K3S_KUBECONFIG_OUTPUT`] [default: k3sup.yaml
     /// next to the configuration file]
     #[arg(long, short = 'o', value_name = "FILE")]
-    pub write_kubeconfig: Option<String>,
+    pub(crate) write_kubeconfig: Option<String>,
 
     /// File mode of the client bundle, in octal [env: `K3S_KUBECONFIG_MODE`] [default: 0600]
     #[arg(long, value_name = "MODE")]
-    pub write_kubeconfig_mode: Option<String>,
+    pub(crate) write_kubeconfig_mode: Option<String>,
 
     /// Setting of the store, such as election-timeout=2000; may be repeated.
     /// docs/reference/configuration.md lists the keys
     #[arg(long, value_name = "KEY=VALUE")]
-    pub etcd_arg: Vec<String>,
+    pub(crate) etcd_arg: Vec<String>,
 
     /// Snapshots and S3
     #[command(flatten)]
-    pub snapshots: SnapshotFlags,
+    pub(crate) snapshots: SnapshotFlags,
 
     #[command(flatten)]
     kubernetes: KubernetesFlags<true>,
@@ -95,55 +94,55 @@ pub struct Args {
 
 /// Flags that `server` and `agent` share.
 #[derive(Debug, clap::Args)]
-pub struct NodeArgs {
+pub(crate) struct NodeArgs {
     /// Configuration file [env: `K3S_CONFIG_FILE`, which takes precedence] [default:
     /// /etc/k3sup/config.yaml]
     #[arg(long, short, value_name = "FILE")]
-    pub config: Option<PathBuf>,
+    pub(crate) config: Option<PathBuf>,
 
     /// Join token; visible to other users of the host, so prefer --token-file [env: `K3S_TOKEN`]
     #[arg(long, short, value_name = "TOKEN")]
-    pub token: Option<Secret>,
+    pub(crate) token: Option<Secret>,
 
     /// File containing the join token [env: `K3S_TOKEN_FILE`]
     #[arg(long, value_name = "FILE")]
-    pub token_file: Option<String>,
+    pub(crate) token_file: Option<String>,
 
     /// Server to join through [env: `K3S_URL`]
     #[arg(long, short, value_name = "URL")]
-    pub server: Option<String>,
+    pub(crate) server: Option<String>,
 
     /// Data directory of the node [env: `K3S_DATA_DIR`] [default: /var/lib/k3sup]
     #[arg(long, short, value_name = "DIR")]
-    pub data_dir: Option<String>,
+    pub(crate) data_dir: Option<String>,
 
     /// Address to listen on [default: 0.0.0.0 on servers, 127.0.0.1 on agents]
     #[arg(long, value_name = "IP")]
-    pub bind_address: Option<String>,
+    pub(crate) bind_address: Option<String>,
 
     /// Node name [env: `K3S_NODE_NAME`] [default: the hostname]
     #[arg(long, value_name = "NAME")]
-    pub node_name: Option<String>,
+    pub(crate) node_name: Option<String>,
 
     /// IP address of the node; may be repeated, and the first is used for peers and clients
     #[arg(long, short = 'i', value_name = "IP")]
-    pub node_ip: Vec<String>,
+    pub(crate) node_ip: Vec<String>,
 
     /// Label as key=value; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
-    pub node_label: Vec<String>,
+    pub(crate) node_label: Vec<String>,
 
     /// Taint as key=value:effect; may be repeated
     #[arg(long, value_name = "KEY=VALUE:EFFECT")]
-    pub node_taint: Vec<String>,
+    pub(crate) node_taint: Vec<String>,
 
     /// Enable debug logging [env: `K3S_DEBUG`]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
-    pub debug: Option<String>,
+    pub(crate) debug: Option<String>,
 
     /// Log to this file
     #[arg(long, short, value_name = "FILE")]
-    pub log: Option<String>,
+    pub(crate) log: Option<String>,
 }
 
 /// A flag's name and its command-line values.
@@ -218,7 +217,7 @@ pub(crate) fn gather(
 }
 
 /// Runs a server until it receives a stop signal.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     host::harden();
     host::reduce_memory_usage();
     let (config, arguments) = args.config()?;

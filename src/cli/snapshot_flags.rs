@@ -7,73 +7,74 @@ use super::server::{CommandLineFlag, single_flag};
 /// The schedule and storage of snapshots.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Snapshots")]
-pub struct SnapshotFlags {
+#[expect(clippy::struct_field_names, reason = "they are the names of K3s's flags")]
+pub(crate) struct SnapshotFlags {
     /// Disable scheduled snapshots
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
-    pub etcd_disable_snapshots: Option<String>,
+    pub(crate) etcd_disable_snapshots: Option<String>,
     /// Snapshot schedule: five cron fields, in local time [default: `0 */12 * * *`]
     #[arg(long, value_name = "CRON")]
-    pub etcd_snapshot_schedule_cron: Option<String>,
+    pub(crate) etcd_snapshot_schedule_cron: Option<String>,
     /// Number of scheduled snapshots to keep on this server, 0 for all [default: 5]
     #[arg(long, value_name = "COUNT")]
-    pub etcd_snapshot_retention: Option<String>,
+    pub(crate) etcd_snapshot_retention: Option<String>,
     /// Snapshot directory; a custom one must already exist [default:
     /// `DATA-DIR/server/db/snapshots`]
     #[arg(long, value_name = "DIR")]
-    pub etcd_snapshot_dir: Option<String>,
+    pub(crate) etcd_snapshot_dir: Option<String>,
     /// Prefix of snapshot names [default: etcd-snapshot]
     #[arg(long, value_name = "NAME")]
-    pub etcd_snapshot_name: Option<String>,
+    pub(crate) etcd_snapshot_name: Option<String>,
     /// Compress snapshots into zip archives
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
-    pub etcd_snapshot_compress: Option<String>,
+    pub(crate) etcd_snapshot_compress: Option<String>,
     /// Copy snapshots to S3
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
-    pub etcd_s3: Option<String>,
+    pub(crate) etcd_s3: Option<String>,
     /// S3 endpoint, as a host and port or a URL [default: s3.amazonaws.com]
     #[arg(long, value_name = "ENDPOINT")]
-    pub etcd_s3_endpoint: Option<String>,
+    pub(crate) etcd_s3_endpoint: Option<String>,
     /// CA certificate of the endpoint: a file, or base64-encoded PEM
     #[arg(long, value_name = "FILE")]
-    pub etcd_s3_endpoint_ca: Option<String>,
+    pub(crate) etcd_s3_endpoint_ca: Option<String>,
     /// Do not verify the endpoint's certificate
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
-    pub etcd_s3_skip_ssl_verify: Option<String>,
+    pub(crate) etcd_s3_skip_ssl_verify: Option<String>,
     /// Use plain HTTP
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
-    pub etcd_s3_insecure: Option<String>,
+    pub(crate) etcd_s3_insecure: Option<String>,
     /// Access key [env: `AWS_ACCESS_KEY_ID`]
     #[arg(long, value_name = "KEY")]
-    pub etcd_s3_access_key: Option<String>,
+    pub(crate) etcd_s3_access_key: Option<String>,
     /// Secret key; visible to other users of the host, so prefer the configuration file or the
     /// environment [env: `AWS_SECRET_ACCESS_KEY`]
     #[arg(long, value_name = "KEY")]
-    pub etcd_s3_secret_key: Option<Secret>,
+    pub(crate) etcd_s3_secret_key: Option<Secret>,
     /// Session token for temporary credentials [env: `AWS_SESSION_TOKEN`]
     #[arg(long, value_name = "TOKEN")]
-    pub etcd_s3_session_token: Option<Secret>,
+    pub(crate) etcd_s3_session_token: Option<Secret>,
     /// Bucket
     #[arg(long, value_name = "NAME")]
-    pub etcd_s3_bucket: Option<String>,
+    pub(crate) etcd_s3_bucket: Option<String>,
     /// Bucket lookup type: auto, dns or path [default: auto]
     #[arg(long, value_name = "TYPE")]
-    pub etcd_s3_bucket_lookup_type: Option<String>,
+    pub(crate) etcd_s3_bucket_lookup_type: Option<String>,
     /// Region [default: us-east-1]
     #[arg(long, value_name = "NAME")]
-    pub etcd_s3_region: Option<String>,
+    pub(crate) etcd_s3_region: Option<String>,
     /// Prefix for all object names
     #[arg(long, value_name = "NAME")]
-    pub etcd_s3_folder: Option<String>,
+    pub(crate) etcd_s3_folder: Option<String>,
     /// Number of scheduled snapshots to keep in S3 per server, 0 for all [default: same as
     /// `--etcd-snapshot-retention`]
     #[arg(long, value_name = "COUNT")]
-    pub etcd_s3_retention: Option<String>,
+    pub(crate) etcd_s3_retention: Option<String>,
     /// Proxy for S3 requests
     #[arg(long, value_name = "URL")]
-    pub etcd_s3_proxy: Option<String>,
+    pub(crate) etcd_s3_proxy: Option<String>,
     /// Timeout for each S3 operation, including retries [default: 5m0s]
     #[arg(long, value_name = "TIME")]
-    pub etcd_s3_timeout: Option<String>,
+    pub(crate) etcd_s3_timeout: Option<String>,
 }
 
 impl SnapshotFlags {

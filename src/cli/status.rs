@@ -3,11 +3,11 @@
 mod watch;
 
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::journal::now_unix_s;
+use k3sup_rs_ops::status::{ensure_writable, overview};
 
 use super::output::{self, Format};
 use super::target::Target;
-use crate::ops::journal::now_unix_s;
-use crate::ops::status::{ensure_writable, overview};
 use crate::report;
 use crate::report::cluster::StatusLayout;
 
@@ -20,7 +20,7 @@ Examples:
 
 Exits with 1 if the cluster has no quorum or its store has an alarm, and with 4 if no server
 responds.")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     target: Target,
     /// Output format
@@ -36,7 +36,7 @@ pub struct Args {
 
 /// Queries the servers and prints the status. Fails if the cluster rejects
 /// writes, so that scripts can detect it.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let context = args.target.context(args.output);
     if let Some(seconds) = args.watch {
         return watch::run(&context, args.output, seconds).await;

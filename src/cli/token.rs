@@ -6,20 +6,20 @@ use std::path::PathBuf;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::token::generate_password;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ops::{cluster_state, token};
 
 use super::certificate::LocalNodeArgs;
+use super::options::VerificationArgs;
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 use super::target::Target;
-use crate::ops::{cluster_state, token};
 
 /// The maximum token length to read, in bytes.
 const TOKEN_BYTES_MAX: u64 = 4096;
 
 /// Subcommands of `token`.
 #[derive(Debug, clap::Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "one value exists, and the variants are public")]
-pub enum Command {
+pub(crate) enum Command {
     /// Print the token that servers join with; it gives full control of the cluster
     Show(Show),
     /// Replace the cluster token and invalidate the old one
@@ -41,9 +41,8 @@ the command is interrupted, run it again.
 
 Keep the old token with the snapshots that were taken while it was in use. This machine stores it
 next to the new one.")]
-#[command(arg = crate::cli::playbook::keep_changes())]
-#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
-pub struct Rotate {
+#[command(mut_arg("limit", crate::cli::options::hide_refused))]
+pub(crate) struct Rotate {
     /// Run options
     #[command(flatten)]
     run: RunArgs,
@@ -53,6 +52,8 @@ pub struct Rotate {
     /// Local node options
     #[command(flatten)]
     node: LocalNodeArgs,
+    #[command(flatten)]
+    verification: VerificationArgs,
 }
 
 /// Arguments of `token show`.
@@ -61,7 +62,7 @@ pub struct Rotate {
 Examples:
   k3sup-rs token show -i inventory.yaml
   k3sup-rs token show -i inventory.yaml --path   print the path of this machine's copy")]
-pub struct Show {
+pub(crate) struct Show {
     /// Cluster options
     #[command(flatten)]
     target: Target,
@@ -71,7 +72,7 @@ pub struct Show {
 }
 
 /// Runs a token command.
-pub async fn run(command: Command) -> Result<(), Failure> {
+pub(crate) async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Show(args) => show(&args).await,
         Command::Rotate(args) => rotate(*args).await,
@@ -80,14 +81,14 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 
 async fn rotate(args: Rotate) -> Result<(), Failure> {
     let new_token = args.new_token_file.as_deref().map(token::read_password).transpose()?;
-    if let Some(node) = args.node.select(&args.run.inventory, &args.run.occurrences)? {
+    if let Some(node) = args.node.select(&args.run)? {
         node.rotate_token(&new_token.map_or_else(piped_or_generated, Ok)?).await?;
         return output::advice(
             args.run.output,
             "Token rotated, restart nodes that have yet to join with the new token",
         );
     }
-    let rotation = token::rotate(&args.run.context(), new_token).await?;
+    let rotation = token::rotate(&args.run.context_with(&[&args.verification]), new_token).await?;
     if args.run.check {
         return Ok(());
     }

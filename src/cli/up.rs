@@ -1,16 +1,15 @@
 //! `k3sup-rs up`: brings the hosts of an inventory from any state to a running cluster.
 
-use k3sup_rs_core::error::Failure;
-
 use k3sup_rs_ansible::inventory::Connection;
 use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::up::{ClientCredentials, UpOutcome, up};
+use k3sup_rs_ops::{Preflight, kubernetes};
 
 use super::bundle;
+use super::options::{DrainForceArgs, ReviewArgs, VerificationArgs};
 use super::output::{self, Format};
 use super::playbook::RunArgs;
-use crate::ops::Preflight;
-use crate::ops::kubernetes;
-use crate::ops::up::{ClientCredentials, UpOutcome, up};
 
 /// Arguments of `up`.
 #[derive(Debug, clap::Args)]
@@ -24,41 +23,46 @@ Examples:
 The command is idempotent: it inspects the hosts and applies only the difference to the inventory.
 That includes a new version, and deleting the objects that the inventory no longer has. A server
 that lost its disk rejoins the others; the cluster is never initialized twice.")]
-#[command(arg = crate::cli::playbook::accept_inventory())]
-#[command(arg = crate::cli::playbook::from_cluster(
-    "Rename the cluster of this name to the inventory's `cluster_name`"
-))]
-#[command(arg = crate::cli::playbook::keep_changes())]
-#[command(arg = crate::cli::playbook::drain_force())]
-pub struct Args {
+pub(crate) struct Args {
     /// Run options
     #[command(flatten)]
-    pub run: RunArgs,
+    pub(crate) run: RunArgs,
     /// Skip the preflight checks on new hosts: ports, free space, clock, network and disk
     #[arg(long)]
-    pub skip_preflight: bool,
+    pub(crate) skip_preflight: bool,
     /// Continue despite a failed preflight check (slow disk, clock skew, unreachable port);
     /// anything that risks data or quorum is still refused
     #[arg(long)]
-    pub force: bool,
+    pub(crate) force: bool,
     /// Print nothing if there are no changes; useful with `--check` under cron, which mails any
     /// output. The events of `--output json` are always printed
     #[arg(long, short, conflicts_with = "verbose")]
-    pub quiet: bool,
+    pub(crate) quiet: bool,
+    /// Rename the cluster of this name to the inventory's `cluster_name`
+    #[arg(long, value_name = "NAME", value_parser = super::options::cluster_name)]
+    from_cluster: Option<String>,
+    #[command(flatten)]
+    review: ReviewArgs,
+    #[command(flatten)]
+    verification: VerificationArgs,
+    #[command(flatten)]
+    drain: DrainForceArgs,
 }
 
 /// Brings the cluster up and prints how to access it.
-pub async fn run(mut args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(mut args: Args) -> Result<(), Failure> {
     args.run.preflight = Preflight { skip: args.skip_preflight, force: args.force };
     args.run.quiet = args.quiet;
-    let UpOutcome { inventory, credentials } = up(&args.run.context()).await?;
+    let mut context = args.run.context_with(&[&args.review, &args.verification, &args.drain]);
+    context.options.from_cluster = args.from_cluster;
+    let UpOutcome { inventory, credentials } = up(&context).await?;
     if args.run.output != Format::Text || args.quiet {
         return Ok(());
     }
     let next = match credentials {
         None => return Ok(()),
         Some(ClientCredentials::EtcdBundle) => {
-            bundle::usage_hint_for(&args.run.quoted_inventories(), &inventory.cluster_name)?
+            bundle::usage_hint(&args.run.quoted_inventories(), &inventory.cluster_name)?
         }
         Some(ClientCredentials::Kubeconfig(path)) => {
             let (file, path) = (args.run.quoted_inventories(), path.to_string_lossy());

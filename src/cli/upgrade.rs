@@ -1,12 +1,12 @@
 //! `k3sup-rs upgrade`: upgrades every node, one server at a time.
 
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::restore::{RestoreOutcome, undo_upgrade};
+use k3sup_rs_ops::upgrade::{FollowUp, UpgradeRequest, upgrade};
 
-use super::options::DrainArgs;
+use super::options::{DrainArgs, VerificationArgs};
 use super::output::{self, Format};
 use super::playbook::RunArgs;
-use crate::ops::restore::{RestoreOutcome, undo_upgrade};
-use crate::ops::upgrade::{FollowUp, UpgradeRequest, upgrade};
 
 /// Arguments of `upgrade`.
 #[derive(Debug, clap::Args)]
@@ -24,13 +24,12 @@ A snapshot is saved first. Servers are upgraded one at a time, the leader last, 
 Each node is drained, and the next one waits until the evicted pods are ready again. A node that
 fails to start gets its previous version back. Skipping a minor version, returning to an earlier one
 and removing an API that is still in use are refused. If the command is interrupted, run it again.")]
-#[command(arg = crate::cli::playbook::keep_changes())]
-pub struct Args {
+pub(crate) struct Args {
     /// Upgrade target: a local binary, a version, a K3s channel, or a directory of Kubernetes
     /// programs for the built-in node [default: the inventory's version, or the newest in its K3s
     /// channel; for the built-in node also this binary]
     #[arg(long, value_name = "BINARY|VERSION|CHANNEL")]
-    pub to: Option<String>,
+    pub(crate) to: Option<String>,
     /// Undo the last upgrade, or the last one from the release in --to. This interrupts the applications, and
     /// reverts all changes to the cluster's objects since then
     #[arg(long, conflicts_with_all = ["no_snapshot", "allow_removed_apis"])]
@@ -43,15 +42,18 @@ pub struct Args {
     allow_removed_apis: bool,
     /// Run options
     #[command(flatten)]
-    pub run: RunArgs,
+    pub(crate) run: RunArgs,
+    #[command(flatten)]
+    verification: VerificationArgs,
     #[command(flatten)]
     drain: DrainArgs,
 }
 
 /// Validates the versions, asks for confirmation, and upgrades.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     if args.rollback {
-        let outcome = undo_upgrade(&args.run.context(), args.to.as_deref()).await?;
+        let outcome =
+            undo_upgrade(&args.run.context_with(&[&args.verification]), args.to.as_deref()).await?;
         let is_done = matches!(outcome, RestoreOutcome::Done { .. });
         super::restore::show_outcome(outcome, args.run.output)?;
         let advice = "\nIf the inventory names the newer version, change that back before the next `k3sup-rs up`.";
@@ -64,8 +66,8 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let variables =
         switches.into_iter().filter(|(is_set, _)| *is_set).map(|(_, variable)| variable.to_owned());
     let context = args
-        .drain
-        .apply(&args.run.context())
+        .run
+        .context_with(&[&args.verification, &args.drain])
         .with_options(|options| options.extra_vars.extend(variables));
     let follow_up = upgrade(&context, &UpgradeRequest { to: args.to }).await?;
     match follow_up.filter(|_| args.run.output == Format::Text) {

@@ -15,7 +15,7 @@ const DEFAULT: &str = "default";
 
 /// The sources of vault passwords.
 #[derive(Clone, Debug, Default, clap::Args)]
-pub struct VaultArgs {
+pub(crate) struct VaultArgs {
     /// File containing a vault password, or an executable that prints one; may be repeated
     #[arg(
         long,
@@ -23,23 +23,23 @@ pub struct VaultArgs {
         value_name = "FILE",
         env = "ANSIBLE_VAULT_PASSWORD_FILE"
     )]
-    pub vault_password_file: Vec<PathBuf>,
+    pub(crate) vault_password_file: Vec<PathBuf>,
     /// Prompt for the vault password
     #[arg(long, short = 'J', visible_alias = "ask-vault-password")]
-    pub ask_vault_pass: bool,
+    pub(crate) ask_vault_pass: bool,
     /// Labelled vault password, as `LABEL@FILE` or `LABEL@prompt`; may be repeated
     #[arg(long, value_name = "LABEL@FILE")]
-    pub vault_id: Vec<String>,
+    pub(crate) vault_id: Vec<String>,
 }
 
 impl VaultArgs {
     /// Returns whether no password source was given.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.vault_id.is_empty() && self.vault_password_file.is_empty() && !self.ask_vault_pass
     }
 
     /// Collects all passwords, in the order in which they are tried.
-    pub fn vault(&self) -> Result<Vault, Failure> {
+    pub(crate) fn vault(&self) -> Result<Vault, Failure> {
         let mut vault = Vault::default();
         for id in &self.vault_id {
             let (label, source) = id.split_once('@').unwrap_or((DEFAULT, id));

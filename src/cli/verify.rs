@@ -1,10 +1,10 @@
 //! `k3sup-rs verify`: the failure drill.
 
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ops::verify::{VerifyRequest, verify};
 
 use super::output::{self, Format};
 use super::playbook::RunArgs;
-use crate::ops::verify::{VerifyRequest, verify};
 use crate::report;
 
 /// Arguments of `verify`.
@@ -25,8 +25,8 @@ With `distribution: k3s` they use the API server instead, and write to the k3sup
 
 Everything that was stopped is restarted, even after Ctrl-C or a failure. If the command is killed,
 run it again or run `up`.")]
-#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
-pub struct Args {
+#[command(mut_arg("limit", crate::cli::options::hide_refused))]
+pub(crate) struct Args {
     /// Run options
     #[command(flatten)]
     run: RunArgs,
@@ -44,7 +44,7 @@ fn drill_seconds(text: &str) -> Result<u64, &'static str> {
 }
 
 /// Runs the drill and prints its verdict.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let request = VerifyRequest { quorum_loss: args.quorum_loss, seconds: args.seconds };
     let Some(outcome) = verify(&args.run.context(), request).await? else { return Ok(()) };
     let text = match args.run.output {

@@ -10,10 +10,10 @@ use crate::report::cluster::short_build;
 
 /// Arguments of `version`.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Output format
     #[arg(long, short, value_enum, default_value_t)]
-    pub output: Format,
+    pub(crate) output: Format,
 }
 
 #[derive(Serialize)]
@@ -33,7 +33,7 @@ fn own_build() -> Option<String> {
 }
 
 /// Prints the version.
-pub fn run(args: &Args) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let version = Version {
         k3sup_rs: k3sup_rs_core::version::current_version(),
         architecture: std::env::consts::ARCH,

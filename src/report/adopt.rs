@@ -1,8 +1,7 @@
 //! Renders the result of `adopt`.
 
 use k3sup_rs_k3s::adopted::AdoptedNode;
-
-use crate::ops::adopt::AdoptOutcome;
+use k3sup_rs_ops::adopt::AdoptOutcome;
 
 /// Returns a summary of the cluster, the omitted settings and the commands to run next. `unseen`
 /// lists the nodes whose hosts could not be inspected.

@@ -3,10 +3,9 @@
 use k3sup_rs_cluster::view::CertificateView;
 use k3sup_rs_core::pki::tree::RENEW_DAYS;
 use k3sup_rs_node::node::snapshots::api::rfc3339;
+use k3sup_rs_ops::units::age;
 use k3sup_rs_terminal::table;
 use serde::Serialize;
-
-use crate::ops::units::age;
 
 /// The number of seconds in a day.
 const DAY_S: u64 = 86_400;

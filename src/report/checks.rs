@@ -3,13 +3,10 @@
 
 use std::fmt::Write as _;
 
-use k3sup_rs_cluster::__private::ACKNOWLEDGED;
-use k3sup_rs_cluster::checks::{Check, Finding, Severity};
+use k3sup_rs_cluster::checks::{ACKNOWLEDGED, Check, Finding, Severity};
 use k3sup_rs_terminal::table::{render, table_of};
 
 use super::style::{Paint, Style};
-#[doc(hidden)]
-pub use crate::compat::report_checks::*;
 
 /// The host label for cluster-wide findings.
 const CLUSTER: &str = "(cluster)";
@@ -32,7 +29,7 @@ const COLUMNS: &[(&str, &[Check])] = &[
 
 /// Renders a table for a terminal, with a row per host, a column per check and the worst value in
 /// each cell, followed by the cluster-wide findings.
-pub fn table(findings: &[Finding], style: Style) -> String {
+pub(crate) fn table(findings: &[Finding], style: Style) -> String {
     let headers: Vec<&str> =
         ["HOST"].into_iter().chain(COLUMNS.iter().map(|column| column.0)).collect();
     let mut rows = table_of(&headers);
@@ -91,7 +88,7 @@ fn mark(severity: Severity, style: Style) -> String {
 }
 
 /// Renders one line per finding, for pipes: severity, host, check, value and message.
-pub fn lines(findings: &[Finding]) -> String {
+pub(crate) fn lines(findings: &[Finding]) -> String {
     let width = hosts(findings).iter().map(|host| host.len()).max().unwrap_or(0).max(CLUSTER.len());
     let line = |finding: &Finding| {
         let host = finding.host.as_deref().unwrap_or(CLUSTER);
@@ -103,7 +100,7 @@ pub fn lines(findings: &[Finding]) -> String {
 }
 
 /// Renders the problems, worst first, each with its host, description, impact and suggested action.
-pub fn problems(findings: &[Finding], style: Style) -> String {
+pub(crate) fn problems(findings: &[Finding], style: Style) -> String {
     groups(findings).iter().map(|group| render_group(group, style)).collect::<Vec<_>>().join("\n")
 }
 
@@ -176,7 +173,7 @@ fn hosts_by<'a>(group: &[&'a Finding], text: fn(&Finding) -> &String) -> Vec<(St
 }
 
 /// Renders the output of `doctor`: the problems, what could not be checked, and a summary line.
-pub fn diagnosis(findings: &[Finding], style: Style) -> String {
+pub(crate) fn diagnosis(findings: &[Finding], style: Style) -> String {
     let [bad, warnings] = [Severity::Bad, Severity::Warning].map(|it| shown_count(findings, it));
     let checked = count(findings.len(), "check");
     let unknown = match findings.iter().filter(|it| it.severity == Severity::Unknown).count() {
@@ -204,7 +201,7 @@ pub fn diagnosis(findings: &[Finding], style: Style) -> String {
 }
 
 /// Formats a count with its noun: `1 warning`, `2 warnings`.
-pub fn count(number: usize, noun: &str) -> String {
+pub(crate) fn count(number: usize, noun: &str) -> String {
     if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }
 

@@ -5,14 +5,12 @@ use std::fmt::Write as _;
 use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
 use k3sup_rs_cluster::view::{ClusterView, MemberView, NodeView};
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
+use k3sup_rs_ops::status::Overview;
+use k3sup_rs_ops::units::{age, bytes};
 use k3sup_rs_terminal::table::{render, table_of};
 
 use super::checks::count;
 use super::short::{host_list, wrapped};
-#[doc(hidden)]
-pub use crate::compat::report_cluster::*;
-use crate::ops::status::Overview;
-use crate::ops::units::{age, bytes};
 
 /// Certificates that expire in fewer days than this are highlighted.
 const CERTIFICATE_WARN_DAYS: u64 = 30;
@@ -32,18 +30,6 @@ pub(crate) struct StatusLayout {
 }
 
 /// Renders the output of `status`: verdict, summary, members, nodes, snapshots and warnings.
-pub fn status(view: &ClusterView, now_unix_s: u64) -> String {
-    full_status(&store_overview(view.clone()), now_unix_s, StatusLayout::default())
-}
-
-/// Returns an overview that has nothing but `view`.
-fn store_overview(view: ClusterView) -> Overview {
-    let mut overview = Overview::default();
-    (overview.view, overview.kubernetes_nodes) = (view, Some(Vec::new()));
-    overview
-}
-
-/// Like [`status`], with Kubernetes' view.
 pub(crate) fn full_status(overview: &Overview, now_unix_s: u64, layout: StatusLayout) -> String {
     let (view, warnings) = (&overview.view, warnings(overview, now_unix_s));
     let width = if layout.is_verbose { usize::MAX } else { WIDTH };
@@ -129,11 +115,6 @@ fn fitted(header: &[&str], mut rows: Vec<Vec<String>>, optional: &[&str], width:
 }
 
 /// Renders the compact output of `status --watch`: the fast-changing state and the hosts' `loads`.
-pub fn watch_status(view: &ClusterView, loads: &str, now_unix_s: u64) -> String {
-    compact_status(&store_overview(view.clone()), loads, now_unix_s)
-}
-
-/// Like [`watch_status`], with Kubernetes' view.
 pub(crate) fn compact_status(overview: &Overview, loads: &str, now_unix_s: u64) -> String {
     let (view, warnings) = (&overview.view, warnings(overview, now_unix_s));
     let mut text = format!("{}\n{}", verdict(overview, warnings.len()), summary(view));
@@ -232,12 +213,6 @@ fn role(view: &ClusterView, member: &MemberView) -> &'static str {
 }
 
 /// Renders the nodes like `kubectl get nodes`, or like `-o wide` if `wide` is set.
-pub fn nodes(nodes: &[NodeView], now_unix_s: u64, wide: bool) -> String {
-    let view = ClusterView { nodes: nodes.to_vec(), ..ClusterView::default() };
-    node_table(&store_overview(view), now_unix_s, wide)
-}
-
-/// Like [`nodes`], with Kubernetes' view.
 pub(crate) fn node_table(overview: &Overview, now_unix_s: u64, wide: bool) -> String {
     let mut header = NODE_HEADER.to_vec();
     if wide {
@@ -337,6 +312,14 @@ mod tests {
 
     use super::*;
 
+    fn store_overview(view: ClusterView) -> Overview {
+        Overview { view, kubernetes_nodes: Some(Vec::new()), ..Overview::default() }
+    }
+
+    fn status(view: &ClusterView, now_unix_s: u64) -> String {
+        full_status(&store_overview(view.clone()), now_unix_s, StatusLayout::default())
+    }
+
     fn member(name: &str, id: &str, healthy: bool) -> MemberView {
         MemberView {
             id: id.into(),
@@ -402,7 +385,7 @@ mod tests {
 
     #[test]
     fn watch_output_fits_a_small_terminal() {
-        let text = watch_status(&view(), "HOST   LOAD\na      0.5", 100);
+        let text = compact_status(&store_overview(view()), "HOST   LOAD\na      0.5", 100);
         assert!(text.contains("MEMBER") && text.contains("a      0.5"), "{text}");
         assert!(text.contains("the first certificate expires in"), "{text}");
         assert!(!text.contains("CERTIFICATE") && text.lines().count() < 20, "{text}");

@@ -1,9 +1,8 @@
 //! Renders the plan of `defrag`.
 
+use k3sup_rs_ops::defrag::DefragReport;
+use k3sup_rs_ops::units::bytes;
 use k3sup_rs_terminal::table::{render, table};
-
-use crate::ops::defrag::DefragReport;
-use crate::ops::units::bytes;
 
 /// Returns a table of the members, followed by the steps that will be taken.
 pub(crate) fn plan(report: &DefragReport) -> String {

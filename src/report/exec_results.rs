@@ -6,8 +6,6 @@ use serde_json::{Map, Value as Json};
 
 use super::style::{Paint, Style};
 use super::text::clean;
-#[doc(hidden)]
-pub use crate::compat::report_exec_results::*;
 
 /// The result fields that are shown separately or omitted.
 const HANDLED_FIELDS: [&str; 15] = [
@@ -30,11 +28,11 @@ const HANDLED_FIELDS: [&str; 15] = [
 
 /// The result from one host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ExecHostResult {
+pub(crate) struct ExecHostResult {
     /// The host.
-    pub host: String,
+    pub(crate) host: String,
     /// Whether the host was unreachable.
-    pub unreachable: bool,
+    pub(crate) unreachable: bool,
     /// The module's full result.
     #[serde(flatten)]
     result: Map<String, Json>,
@@ -42,7 +40,7 @@ pub struct ExecHostResult {
 
 impl ExecHostResult {
     /// Creates a result from a module's output.
-    pub fn new(host: &str, fields: Json) -> Self {
+    pub(crate) fn new(host: &str, fields: Json) -> Self {
         let fields = match fields {
             Json::Object(mut fields) => {
                 fields.remove("unreachable");
@@ -54,13 +52,13 @@ impl ExecHostResult {
     }
 
     /// Creates a result for an unreachable host.
-    pub fn unreachable(host: &str, reason: &str) -> Self {
+    pub(crate) fn unreachable(host: &str, reason: &str) -> Self {
         let fields = Map::from_iter([("msg".to_owned(), reason.into())]);
         Self { host: host.to_owned(), unreachable: true, result: fields }
     }
 
     /// Returns the exit code for this result alone.
-    pub fn code(&self) -> ExitCode {
+    pub(crate) fn code(&self) -> ExitCode {
         match self.result.get("failed") {
             _ if self.unreachable => ExitCode::Unreachable,
             Some(Json::Bool(true)) => ExitCode::HostFailed,
@@ -106,7 +104,7 @@ impl ExecHostResult {
 
 /// Renders each distinct result once, with the hosts that returned it. A single successful command
 /// is shown without a heading.
-pub fn text(results: &[ExecHostResult], style: Style) -> String {
+pub(crate) fn text(results: &[ExecHostResult], style: Style) -> String {
     if let [only] = results
         && only.state().is_empty()
     {

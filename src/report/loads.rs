@@ -1,29 +1,28 @@
 //! Renders the load of hosts as a table. Performs no I/O.
 
+use k3sup_rs_ops::units::{age, bytes};
 use k3sup_rs_terminal::table::{render, table};
 use serde::Serialize;
 
-use crate::ops::units::{age, bytes};
-
 /// The load of a host. The metrics are `None` if the host did not respond.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct HostLoad {
+pub(crate) struct HostLoad {
     /// The host.
-    pub host: String,
+    pub(crate) host: String,
     /// The one-minute load average, in thousandths.
-    pub load_milli: Option<u64>,
+    pub(crate) load_milli: Option<u64>,
     /// The memory available without swapping, in bytes.
-    pub memory_available_bytes: Option<u64>,
+    pub(crate) memory_available_bytes: Option<u64>,
     /// The uptime, in seconds.
-    pub uptime_s: Option<u64>,
+    pub(crate) uptime_s: Option<u64>,
     /// The reason why the metrics are missing.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub why: Option<String>,
+    pub(crate) why: Option<String>,
 }
 
 impl HostLoad {
     /// Creates the entry for a host that did not respond.
-    pub fn unknown(host: &str, reason: &str) -> Self {
+    pub(crate) fn unknown(host: &str, reason: &str) -> Self {
         // The host name has its own column.
         let reason = reason.trim_prefix(&format!("{host}: "));
         Self {
@@ -37,7 +36,7 @@ impl HostLoad {
 }
 
 /// Renders a table with one row per host.
-pub fn loads(hosts: &[HostLoad]) -> String {
+pub(crate) fn loads(hosts: &[HostLoad]) -> String {
     let mut rows = table(["HOST", "LOAD", "MEMORY FREE", "UP", ""]);
     let dash = || "-".to_owned();
     for host in hosts {

@@ -2,9 +2,8 @@
 //! and `version` describe the node's service.
 
 use k3sup_rs_cluster::view::NodeView;
+use k3sup_rs_ops::status::Overview;
 use serde_json::{Value as Json, json};
-
-use crate::ops::status::Overview;
 
 pub(crate) fn status_json(overview: &Overview) -> Json {
     let mut status = json!(overview.view);

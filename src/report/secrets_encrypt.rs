@@ -1,6 +1,6 @@
 //! Renders the encryption state of a cluster's Secrets.
 
-use crate::ops::secrets_encrypt::__private::EncryptionReport;
+use k3sup_rs_ops::secrets_encrypt::EncryptionReport;
 
 /// Describes `report` and the next step. `inventory` is quoted for a shell.
 pub(crate) fn text(report: &EncryptionReport, inventory: &str) -> String {

@@ -11,8 +11,6 @@ use super::checks;
 use super::kubernetes_messages::shorten;
 use super::style::Paint;
 use super::text::{self, COUNTS, Detail, RecapColumn, clean};
-#[doc(hidden)]
-pub use crate::compat::report_short::*;
 
 /// Steps that take at least this long are shown with their duration.
 const SHOW_DURATION_AFTER: Duration = Duration::from_secs(2);
@@ -46,7 +44,7 @@ struct Step {
 
 /// The state of the compact output during a run.
 #[derive(Clone, Debug)]
-pub struct CompactOutput {
+pub(crate) struct CompactOutput {
     detail: Detail,
     /// The terminal width. Without a terminal, lines are not wrapped.
     width: Option<usize>,
@@ -70,7 +68,7 @@ pub struct CompactOutput {
 
 impl CompactOutput {
     /// Creates the state for a new run.
-    pub fn new(detail: Detail, width: Option<usize>) -> Self {
+    pub(crate) fn new(detail: Detail, width: Option<usize>) -> Self {
         Self {
             detail,
             width,
@@ -89,7 +87,7 @@ impl CompactOutput {
 
     /// Processes an event that occurred `elapsed` after the start, and returns the lines that are
     /// ready to print.
-    pub fn event(&mut self, event: &Event, elapsed: Duration) -> Vec<String> {
+    pub(crate) fn event(&mut self, event: &Event, elapsed: Duration) -> Vec<String> {
         let style = self.detail.style;
         match event {
             Event::Run { check, .. } => {

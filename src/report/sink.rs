@@ -11,14 +11,12 @@ use super::live::LiveProgress;
 use super::short::CompactOutput;
 use super::terminal::printable;
 use super::text::{Detail, ResultFields, lines};
-#[doc(hidden)]
-pub use crate::compat::report_sink::*;
 
 /// The line of a plan that installs no Kubernetes.
 const STORE_ONLY: &str = "only the store: the inventory selects neither K3s nor Kubernetes";
 
 /// The level of detail at which a run is shown.
-pub enum Verbosity {
+pub(crate) enum Verbosity {
     /// Every result, as ansible-playbook shows it.
     Whole,
     /// Only changes, long waits and failures, wrapped to the terminal width if there is a terminal.
@@ -46,7 +44,7 @@ enum LineFormatter {
 }
 
 /// Prints events as text, with live progress on a terminal.
-pub struct TextSink<W: Write + Send> {
+pub(crate) struct TextSink<W: Write + Send> {
     out: W,
     detail: Detail,
     formatter: LineFormatter,
@@ -59,7 +57,7 @@ pub struct TextSink<W: Write + Send> {
 
 impl<W: Write + Send> TextSink<W> {
     /// Creates a sink that writes to `out`. If `live` is set, progress is drawn on standard error.
-    pub fn new(out: W, verbosity: &Verbosity, detail: Detail, live: bool) -> Self {
+    pub(crate) fn new(out: W, verbosity: &Verbosity, detail: Detail, live: bool) -> Self {
         let formatter = match verbosity {
             Verbosity::Whole => LineFormatter::Whole { pending: Vec::new() },
             Verbosity::Short { width, quiet } => {
@@ -242,13 +240,13 @@ impl<W: Write + Send> EventSink for TextSink<W> {
 }
 
 /// Writes each event as a line of JSON.
-pub struct JsonSink<W: Write + Send> {
+pub(crate) struct JsonSink<W: Write + Send> {
     out: W,
 }
 
 impl<W: Write + Send> JsonSink<W> {
     /// Creates a sink that writes to `out`.
-    pub fn new(out: W) -> Self {
+    pub(crate) fn new(out: W) -> Self {
         Self { out }
     }
 

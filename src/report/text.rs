@@ -11,13 +11,13 @@ const BANNER_WIDTH: usize = 79;
 
 /// Options for the detail shown with results.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Detail {
+pub(crate) struct Detail {
     /// Whether to show diffs.
-    pub diff: bool,
+    pub(crate) diff: bool,
     /// The verbosity: 0 shows results, and 1 adds reasons and round trips.
-    pub verbosity: u8,
+    pub(crate) verbosity: u8,
     /// The colour settings.
-    pub style: Style,
+    pub(crate) style: Style,
 }
 
 /// A recap column: its name in Ansible and its value for a host.
@@ -37,7 +37,7 @@ pub(super) const COUNTS: [RecapColumn; 7] = [
 /// Returns the lines for an event. Events that only update the progress display have none. `Undone`
 /// lists the work that remains after an interruption or failure, and a `Safety` finding with
 /// `refuses` stops the run.
-pub fn lines(event: &Event, detail: Detail) -> Vec<String> {
+pub(crate) fn lines(event: &Event, detail: Detail) -> Vec<String> {
     let style = detail.style;
     match event {
         Event::Run { check: true, playbook, .. } => {

@@ -1,9 +1,8 @@
 //! Renders the verdict of a failure drill.
 
 use k3sup_rs_cluster::drill::DrillFailureKind;
+use k3sup_rs_ops::verify::Verdict;
 use k3sup_rs_terminal::table::{render, table};
-
-use crate::ops::verify::Verdict;
 
 /// Returns a table of the failures, followed by a summary. In each row, `led` means that an
 /// affected host was the leader, `back_ms` is the recovery time, and `during` counts the writes

@@ -32,7 +32,7 @@ fn snapshots_are_shown_compared_and_rehearsed_without_kubernetes() {
     // As etcd would write it.
     std::fs::write(lab.dir.path().join("second.db"), store.snapshot().unwrap()).unwrap();
     std::fs::write(lab.dir.path().join("passphrase"), "correct horse").unwrap();
-    lab.exits(0, &format!("snapshot fetch {first} -o first.age --passphrase-file passphrase"));
+    lab.exits(0, &format!("snapshot fetch {first} --file first.age --passphrase-file passphrase"));
 
     let diff = lab.exits(0, "snapshot diff latest --fields");
     assert_has(

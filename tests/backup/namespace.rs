@@ -21,7 +21,7 @@ fn a_deleted_namespace_comes_back() {
     shop::populate(&lab);
     let snapshot = lab.save("before");
     let file = lab.dir.path().join("before.snap");
-    lab.exits(0, &format!("snapshot fetch {snapshot} --plain -o {}", file.display()));
+    lab.exits(0, &format!("snapshot fetch {snapshot} --plain --file {}", file.display()));
     shop::assert_decoded_as_served(&lab, &file);
     shop::delete_and_restore(&lab, &snapshot);
 

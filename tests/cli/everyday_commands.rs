@@ -134,7 +134,7 @@ fn watches_the_status(lab: &Lab) {
 
 fn renders_the_html_report(lab: &Lab) {
     let page = lab.dir.path().join("page.html");
-    lab.ok(["report", "-i", lab.inventory_path(), "-o", page.to_str().unwrap()]);
+    lab.ok(["report", "-i", lab.inventory_path(), "--file", page.to_str().unwrap()]);
     let html = std::fs::read_to_string(&page).unwrap();
     for part in [
         "survives the loss of 1 server",

@@ -3,8 +3,8 @@
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use k3sup_rs::ops::kubeconfig::{merge_into, merge_into_list};
 use k3sup_rs_core::yaml;
+use k3sup_rs_ops::kubeconfig::{merge_into, merge_into_list};
 use serde_json::{Value as Json, json};
 
 use super::project::Project;

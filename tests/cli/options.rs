@@ -16,6 +16,9 @@ fn usage_errors_name_what_was_meant() {
         ("up --dry-run", "'--check'"),
         ("snapshot save --dry-run", "'--check'"),
         ("up inventory.yaml", "'-i inventory.yaml'"),
+        ("init --servers a --force", "'--overwrite'"),
+        ("adopt a --identity key", "'--ssh-key'"),
+        ("report --output a.html", "'--file'"),
         ("upgrade v1.34.3", "'--to v1.34.3'"),
     ] {
         assert!(!project.run(line, 5, &[tip]).contains("similar"), "{line}");
@@ -29,34 +32,16 @@ fn a_format_never_becomes_a_file() {
     for command in ["init --servers a", "adopt a", "report", "snapshot fetch latest --plain"] {
         project.run(&format!("{command} -o json"), 5, &["--file"]);
     }
-    project.run("report --output json", 5, &["--file ./json"]);
-    project.run("snapshot fetch latest --file a -o b -i a,", 5, &["several files"]);
     assert!(!project.path("json").exists());
-    project.run("init --servers a --file ./json", 0, &["Wrote ./json, which installs K3s"]);
+    project.run("init --servers a --file json", 0, &["Wrote json, which installs K3s"]);
 }
 
 #[test]
-fn former_spellings_work_and_are_not_in_the_help() {
-    let project = Project::new(&[("taken.yaml", "")]);
-    project.run("init --servers a -o taken.yaml", 5, &["--overwrite"]);
-    for option in ["--force", "--overwrite"] {
-        project.run(&format!("init --servers a -o taken.yaml {option}"), 0, &[]);
-    }
-    for option in ["-i", "--identity", "--ssh-key"] {
-        project.run(&format!("adopt a {option} key -o taken.yaml"), 6, &["already exists"]);
-    }
+fn the_spellings_of_ansible_work_and_are_not_in_the_help() {
+    let project = Project::new(&[]);
     for option in ["--private-key", "--key-file", "--private", "--ssh-key"] {
-        project.run(&format!("play {option} key --help"), 0, &["--ssh-key"]);
-    }
-    for (command, former) in [
-        ("init", "--force"),
-        ("init", "-o,"),
-        ("adopt", "--identity"),
-        ("play", "--private-key"),
-        ("report", "--output"),
-        ("restore", "--snapshot"),
-    ] {
-        assert!(!project.run(&format!("{command} --help"), 0, &[]).contains(former), "{command}");
+        let help = project.run(&format!("play {option} key --help"), 0, &["--ssh-key"]);
+        assert!(!help.contains("--private-key"));
     }
 }
 
@@ -66,6 +51,7 @@ fn snapshots_and_nodes_are_arguments() {
     for command in ["restore latest", "restore --snapshot latest", "snapshot restore latest"] {
         project.run(&format!("{command} --leave-out s9"), 5, &["s9 is not a server"]);
     }
+    project.run("restore --help", 0, &["-s, --snapshot <NAME>", "restore --snapshot "]);
     project.run("restore", 5, &["required", "SNAPSHOT"]);
     project.run("restore latest --token-file token", 5, &["`-e @FILE`"]);
     for line in ["restore a --snapshot b", "restore a --rollback", "restart s1 --limit s1"] {

@@ -105,7 +105,7 @@ fn up_checks_templates_that_need_facts_before_any_change() {
 #[test]
 fn init_writes_an_inventory_for_upstream_kubernetes() {
     let project = super::project::Project::new(&[]);
-    let init = "init --servers 192.0.2.11 -o -";
+    let init = "init --servers 192.0.2.11 --file -";
     let expected = ["\n    distribution: builtin\n", "\n    kubernetes_version: v1.34.3\n"];
     project.run(&format!("{init} --kubernetes-version v1.34.3"), 0, &expected);
     project.run(&format!("{init} --distribution embedded"), 0, &expected[..1]);

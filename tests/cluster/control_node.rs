@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use k3sup_rs::node::snapshots::bundle::{self, BundleCryptoKey};
-use k3sup_rs::pki::Token;
+use k3sup_rs_core::pki::Token;
+use k3sup_rs_node::node::snapshots::bundle::{self, BundleCryptoKey};
 
 use crate::support::{Lab, k3s, shown};
 
@@ -95,7 +95,7 @@ fn a_bundle_has_the_token_of_its_snapshot(lab: &Lab) {
     run(lab, 0, "snapshot save");
     set_state(lab, &[]);
     prints(lab, 0, "token rotate --yes", "The old token is kept");
-    let fetch = format!("snapshot fetch latest -o old.age {KEY}");
+    let fetch = format!("snapshot fetch latest --file old.age {KEY}");
     set_state(lab, &[]);
     prints(lab, 6, &fetch, "no bundle was written");
     prints(lab, 0, "snapshot verify", "no token on the servers or on this machine opens");
@@ -207,7 +207,7 @@ fn k3s_needs_no_state_on_the_control_node() {
     commands_use_the_servers_token(&lab);
     up_repairs_wrong_token_files(&lab, "etc/rancher/k3s/token");
     a_bundle_has_the_token_of_its_snapshot(&lab);
-    run(&lab, 0, "snapshot fetch latest --plain -o renamed.db");
+    run(&lab, 0, "snapshot fetch latest --plain --file renamed.db");
     prints(&lab, 7, "restore --check --snapshot renamed.db", "age unknown");
     a_restore_and_its_rollback_need_no_state(&lab);
 }

@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::Path;
 
-use k3sup_rs::pki::{Authority, CertificatePurpose, LeafSpec};
-use k3sup_rs::rpc::client::TlsFiles;
+use k3sup_rs_core::pki::{Authority, CertificatePurpose, LeafSpec};
+use k3sup_rs_store::rpc::client::TlsFiles;
 use serde_json::{Value, json};
 
 use crate::support::store::{Store, retry_transient};

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs::rpc::client::connect;
-use k3sup_rs::rpc::pb::etcdserverpb as pb;
+use k3sup_rs_store::rpc::client::connect;
+use k3sup_rs_store::rpc::pb::etcdserverpb as pb;
 
 use crate::support::store::Store;
 use crate::support::{Lab, prerequisites, shown, wait_for};

@@ -226,7 +226,7 @@ fn delete_old_data(lab: &Lab, server: &str) {
 }
 
 fn snapshot_revision(file: &Path) -> i64 {
-    let view = k3sup_rs::node::snapshots::inspect::inspect(file).unwrap();
+    let view = k3sup_rs_node::node::snapshots::inspect::inspect(file).unwrap();
     assert_eq!(view.problem, None);
     view.revision
 }

@@ -9,11 +9,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use http::HeaderValue;
-use k3sup_rs::node::http::{Connector, basic};
-use k3sup_rs::pki::token::ca_hash;
-use k3sup_rs::pki::{Token, tls};
-use k3sup_rs::rpc::client::{Client, TlsFiles, connect};
-use k3sup_rs::rpc::pb::etcdserverpb::PutRequest;
+use k3sup_rs_core::pki::token::ca_hash;
+use k3sup_rs_core::pki::{Token, tls};
+use k3sup_rs_node::node::http::{Connector, basic};
+use k3sup_rs_store::rpc::client::{Client, TlsFiles, connect};
+use k3sup_rs_store::rpc::pb::etcdserverpb::PutRequest;
 use serde_json::Value as Json;
 
 use crate::support::store::{MAX_TRANSIENT_ERRORS, Store, is_transient};

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use k3sup_rs::node::http::Connector;
-use k3sup_rs::pki::{KeyPairPem, tls};
+use k3sup_rs_core::pki::{KeyPairPem, tls};
+use k3sup_rs_node::node::http::Connector;
 use serde_json::Value as Json;
 
 use crate::support::cluster::{Writer, assert_one_cluster};
@@ -88,7 +88,7 @@ fn snapshots_are_taken_under_writes_and_listed_in_one_table() {
     assert_eq!(output.status.code(), Some(1), "{}", shown(&output));
     let text = shown(&output);
     assert!(text.contains(&format!("damaged snapshots: {victim}")), "{text}");
-    let refused = snapshot(&lab, &["fetch", &victim, "-o", "x.snap", "--plain"]);
+    let refused = snapshot(&lab, &["fetch", &victim, "--file", "x.snap", "--plain"]);
     assert_eq!(refused.status.code(), Some(6), "{}", shown(&refused));
     assert!(!lab.dir.path().join("x.snap").exists());
 
@@ -181,7 +181,7 @@ fn latest_names_the_damaged_snapshot_that_it_skips() {
     assert!(refusal.contains("run `k3sup-rs snapshot ls"), "{refusal}");
 
     std::fs::write(&file, "").unwrap();
-    let fetched = shown(&snapshot(&lab, &["fetch", "latest", "-o", "x.snap", "--plain"]));
+    let fetched = shown(&snapshot(&lab, &["fetch", "latest", "--file", "x.snap", "--plain"]));
     for printed in [fetched, lab.refused("restore", &["latest", "--check"], 7)] {
         assert!(printed.contains("warning: `latest` selects older-server1-"), "{printed}");
         assert!(printed.contains(&format!("the newer {newer} cannot be used")), "{printed}");
@@ -199,13 +199,13 @@ fn a_bundle_brings_a_snapshot_to_another_server_with_its_token() {
     std::fs::write(&passphrase, "correct horse battery staple\n").unwrap();
     let passphrase = passphrase.to_str().unwrap();
     let key = ["--passphrase-file", passphrase];
-    snapshot_ok(&lab, &[&["fetch", "latest", "-o", "backup.age"], &key[..]].concat());
+    snapshot_ok(&lab, &[&["fetch", "latest", "--file", "backup.age"], &key[..]].concat());
     let bundle = std::fs::read(lab.dir.path().join("backup.age")).unwrap();
     let token = lab.ok(["token", "show", "-i", lab.inventory_path()]);
     let secret = token.trim().rsplit(':').next().unwrap();
     assert!(bundle.starts_with(b"age-encryption.org/"));
     assert!(!bundle.windows(secret.len()).any(|part| part == secret.as_bytes()));
-    let again = snapshot(&lab, &[&["fetch", "latest", "-o", "backup.age"], &key[..]].concat());
+    let again = snapshot(&lab, &[&["fetch", "latest", "--file", "backup.age"], &key[..]].concat());
     assert_eq!(again.status.code(), Some(5), "never overwrites: {}", shown(&again));
 
     let list = listed(&lab);
@@ -278,7 +278,7 @@ fn s3_holds_copies_and_its_failures_harm_nothing() {
     assert_eq!((scheduled("s3", "server1"), scheduled("s3", "server2")), (2, 1), "{list:#?}");
     assert_eq!((scheduled("server1", "server1"), scheduled("server2", "server2")), (2, 1));
     let left = snapshots_at(&list, "s3").iter().map(|found| name_of(found)).next_back().unwrap();
-    snapshot_ok(&lab, &["fetch", &left, "--from", "s3", "-o", "from-s3.snap", "--plain"]);
+    snapshot_ok(&lab, &["fetch", &left, "--from", "s3", "--file", "from-s3.snap", "--plain"]);
     // A restore downloads from S3: by URL, or by name if no server has the snapshot any more.
     let restore =
         |what: &str| lab.ok(["restore", "-i", lab.inventory_path(), "--yes", "--snapshot", what]);
@@ -454,7 +454,7 @@ fn snapshots_of_k3s_are_taken_by_k3s_and_shown_in_one_table() {
     snapshot_ok(&lab, &["rm", &victim, "--yes"]);
     assert!(!path.exists());
     // Snapshots of K3s and of the built-in node are not interchangeable.
-    snapshot_ok(&lab, &["fetch", "latest", "-o", "k3s.snap", "--plain"]);
+    snapshot_ok(&lab, &["fetch", "latest", "--file", "k3s.snap", "--plain"]);
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
     let embedded = lab.dir.path().join("embedded.yaml");
     std::fs::write(&embedded, text.replace("distribution: k3s", "distribution: embedded")).unwrap();

@@ -1,8 +1,8 @@
 //! Compares `Maintenance.Downgrade` with a real etcd over a sequence of requests that covers every
 //! response and error. Also checks that a downgrade reaches all of three members.
 
-use k3sup_rs::rpc::client::{Client, connect};
-use k3sup_rs::rpc::pb::etcdserverpb as pb;
+use k3sup_rs_store::rpc::client::{Client, connect};
+use k3sup_rs_store::rpc::pb::etcdserverpb as pb;
 use pb::downgrade_request::DowngradeAction::{self as Action, Cancel, Enable, Validate};
 use tonic::Code;
 

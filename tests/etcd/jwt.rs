@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use k3sup_rs::rpc::pb::authpb::{Permission, permission};
-use k3sup_rs::rpc::pb::etcdserverpb as pb;
+use k3sup_rs_store::rpc::pb::authpb::{Permission, permission};
+use k3sup_rs_store::rpc::pb::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
 use tonic::transport::{Channel, Endpoint};

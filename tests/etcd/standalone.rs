@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use k3sup_rs::pki::{Authority, CertificatePurpose, LeafSpec};
-use k3sup_rs::rpc::client::TlsFiles;
-use k3sup_rs::rpc::pb::etcdserverpb as pb;
+use k3sup_rs_core::pki::{Authority, CertificatePurpose, LeafSpec};
+use k3sup_rs_store::rpc::client::TlsFiles;
+use k3sup_rs_store::rpc::pb::etcdserverpb as pb;
 
 use crate::support::member::Member;
 use crate::support::store::{Store, retry_transient};

@@ -7,15 +7,15 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use k3sup_rs::inventory::{ExtraVars, Inventory};
-use k3sup_rs::node::snapshots::inspect::{inspect, read_metadata};
-use k3sup_rs::pki::{Token, tls};
-use k3sup_rs::raft::snapfile;
-use k3sup_rs::remote::hostkey::{HostKeyMode, HostKeys};
-use k3sup_rs::store::state::State;
-use k3sup_rs::store::types::{Command as Write, Put};
-use k3sup_rs::store::wal::{Wal, WalOptions};
+use k3sup_rs_ansible::inventory::{ExtraVars, Inventory};
+use k3sup_rs_core::pki::{Token, tls};
+use k3sup_rs_node::node::snapshots::inspect::{inspect, read_metadata};
 use k3sup_rs_ssh::config::{LocalUser, Settings, SshConfig};
+use k3sup_rs_ssh::hostkey::{HostKeyMode, HostKeys};
+use k3sup_rs_store::raft::snapfile;
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::{Command as Write, Put};
+use k3sup_rs_store::store::wal::{Wal, WalOptions};
 use russh::keys::{Algorithm, PrivateKey};
 use sha2::{Digest as _, Sha256};
 

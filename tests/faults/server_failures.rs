@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use k3sup_rs::node::http::Connector;
-use k3sup_rs::pki::tls;
+use k3sup_rs_core::pki::tls;
+use k3sup_rs_node::node::http::Connector;
 use rustix::process::Signal;
 use serde_json::Value as Json;
 use tonic::{Code, Status};

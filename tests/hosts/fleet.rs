@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::Mutex;
 
-use k3sup_rs::rpc::client::TlsFiles;
+use k3sup_rs_store::rpc::client::TlsFiles;
 
 use crate::machines::{Login, Machine, Network, tree};
 use crate::support::etcd::COMMAND_TIMEOUT;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use k3sup_rs::node::snapshots::inspect::inspect;
+use k3sup_rs_node::node::snapshots::inspect::inspect;
 
 use crate::fleet::{Fleet, MachineSpec};
 use crate::invariants::{

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use k3sup_rs::cluster::k3s::installed::config_from_arguments;
+use k3sup_rs_cluster::k3s::installed::config_from_arguments;
 use serde_json::{Value as Json, json};
 
 use crate::fleet::{Fleet, MachineSpec};
@@ -64,7 +64,7 @@ fn images_of(binary: &str) -> String {
 /// Returns the version of a K3s binary.
 pub fn version_of(binary: &str) -> String {
     let output = Command::new(binary).arg("--version").output().expect("K3s runs");
-    k3sup_rs::version::k3s_binary_version(&output.stdout).expect("a version")
+    k3sup_rs_core::version::k3s_binary_version(&output.stdout).expect("a version")
 }
 
 /// Changes a variable of all hosts, whose value is in JSON.

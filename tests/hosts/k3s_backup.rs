@@ -36,7 +36,7 @@ fn manual_a_deleted_namespace_of_a_real_k3s_comes_back() {
     shop::populate(&fleet);
     let snapshot = fleet.save("before");
     let file = fleet.network.dir.path().join("before.db");
-    fleet.exits(0, &format!("snapshot fetch {snapshot} --plain -o {}", file.display()));
+    fleet.exits(0, &format!("snapshot fetch {snapshot} --plain --file {}", file.display()));
     shop::assert_decoded_as_served(&fleet, &file);
     shop::delete_and_restore(&fleet, &snapshot);
     let rehearsal = fleet

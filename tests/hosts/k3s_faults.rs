@@ -1,6 +1,6 @@
 //! Faults on a real K3s: a wrong interface, a missing image of DNS, a broken runtime, a refused drain and a full store.
 
-use k3sup_rs::rpc::client::TlsFiles;
+use k3sup_rs_store::rpc::client::TlsFiles;
 use serde_json::json;
 
 use crate::built_in_kubernetes::cluster::Cluster;

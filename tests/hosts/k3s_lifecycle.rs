@@ -214,8 +214,14 @@ fn manual_real_k3s_made_by_the_installer() {
     let (key, inventory) =
         (cluster.fleet.network.key(), cluster.inventory.to_str().expect("UTF-8"));
     let first = format!("root@{NET}.11");
-    let adopted =
-        cluster.run(&["adopt", &first, "-i", key.to_str().expect("UTF-8"), "-o", inventory]);
+    let adopted = cluster.run(&[
+        "adopt",
+        &first,
+        "--ssh-key",
+        key.to_str().expect("UTF-8"),
+        "--file",
+        inventory,
+    ]);
     assert!(adopted.status.success(), "{}", shown(&adopted));
     cluster.use_local_release();
     cluster.run_lifecycle();

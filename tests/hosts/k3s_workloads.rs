@@ -334,7 +334,7 @@ fn manual_real_k3s_that_was_adopted_is_relabelled_without_a_restart() {
         shown(&output)
     };
     let (path, key) = (inventory.to_str().unwrap(), fleet.network.key());
-    run(&["adopt", &format!("root@{NET}.11"), "-i", key.to_str().unwrap(), "-o", path]);
+    run(&["adopt", &format!("root@{NET}.11"), "--ssh-key", key.to_str().unwrap(), "--file", path]);
     // There is no release to download here.
     let text = std::fs::read_to_string(path).unwrap();
     let version = text.lines().find(|line| line.contains("k3s_version:")).unwrap();

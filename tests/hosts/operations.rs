@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use k3sup_rs::node::http::{Connector, basic};
-use k3sup_rs::pki::{Token, tls};
+use k3sup_rs_core::pki::{Token, tls};
+use k3sup_rs_node::node::http::{Connector, basic};
 use serde_json::Value as Json;
 
 use crate::fleet::{Fleet, MachineSpec};

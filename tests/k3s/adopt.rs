@@ -87,7 +87,7 @@ impl ThirdPartyCluster {
     pub(crate) fn adopt(&self, host: &str, more: &[&str]) -> Output {
         let key = self.lab.dir.path().join("labs").join(&self.lab.name).join("client_key");
         let host = format!("{host}:2222");
-        let args = ["adopt", &host, "-i", key.to_str().unwrap(), "-o", &self.adopted];
+        let args = ["adopt", &host, "--ssh-key", key.to_str().unwrap(), "--file", &self.adopted];
         self.run(&[&args[..], more].concat())
     }
 

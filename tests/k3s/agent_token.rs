@@ -73,7 +73,16 @@ fn a_snapshot_with_another_agent_token_is_restored() {
     let lab = k3s::lab(1, 0, "    agent_token: of-the-snapshot\n");
     lab.up(&[]);
     lab.ok(["snapshot", "save", "-i", lab.inventory_path()]);
-    lab.ok(["snapshot", "fetch", "latest", "--plain", "-o", "saved", "-i", lab.inventory_path()]);
+    lab.ok([
+        "snapshot",
+        "fetch",
+        "latest",
+        "--plain",
+        "--file",
+        "saved",
+        "-i",
+        lab.inventory_path(),
+    ]);
     lab.lab("kill", "server1");
     std::fs::remove_dir_all(lab.host_dir("server1")).unwrap();
     lab.replace_in_inventory("    agent_token: of-the-snapshot\n", "");

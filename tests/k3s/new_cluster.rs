@@ -32,7 +32,7 @@ fn a_kubeconfig_for_an_uncertified_address_names_a_certified_one() {
     }
 
     let saved = std::fs::read_to_string(lab.bundle().join("kubeconfig")).unwrap();
-    let mut config = k3sup_rs::yaml::parse("kubeconfig", &saved).unwrap().root().to_json();
+    let mut config = k3sup_rs_core::yaml::parse("kubeconfig", &saved).unwrap().root().to_json();
     for (name, is_certified) in [("kubernetes", true), ("other", false)] {
         config["clusters"][0]["cluster"]["tls-server-name"] = name.into();
         std::fs::write(lab.dir.path().join("named"), config.to_string()).unwrap();

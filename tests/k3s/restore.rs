@@ -5,12 +5,12 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use k3sup_rs::node::config::S3Config;
-use k3sup_rs::node::snapshots::inspect::inspect;
-use k3sup_rs::node::snapshots::s3::Bucket;
-use k3sup_rs::node::wire::WireSecret;
-use k3sup_rs::secret::Secret;
 use k3sup_rs_cluster::fence::{Fence, backup_dir_name};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_node::node::config::S3Config;
+use k3sup_rs_node::node::snapshots::inspect::inspect;
+use k3sup_rs_node::node::snapshots::s3::Bucket;
+use k3sup_rs_node::node::wire::WireSecret;
 
 use crate::support::k3s::{lab, state};
 use crate::support::s3::S3;

@@ -168,7 +168,7 @@ fn a_rollback_leaves_empty_hosts_empty() {
         "fetch",
         "latest",
         "--plain",
-        "-o",
+        "--file",
         "snapshot.db",
         "-i",
         lab.inventory_path(),
@@ -235,7 +235,16 @@ fn a_restore_goes_across_enabling_and_rotating_encryption() {
     };
     let save = |name: &str| {
         lab.ok(["snapshot", "save", "--name", name, "-i", lab.inventory_path()]);
-        lab.ok(["snapshot", "fetch", "latest", "--plain", "-o", name, "-i", lab.inventory_path()]);
+        lab.ok([
+            "snapshot",
+            "fetch",
+            "latest",
+            "--plain",
+            "--file",
+            name,
+            "-i",
+            lab.inventory_path(),
+        ]);
     };
     lab.up(&[]);
     save("plaintext");

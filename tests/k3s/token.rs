@@ -5,8 +5,8 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::time::Duration;
 
-use k3sup_rs::node::http::{Connector, basic};
-use k3sup_rs::pki::{Token, tls};
+use k3sup_rs_core::pki::{Token, tls};
+use k3sup_rs_node::node::http::{Connector, basic};
 
 use crate::cluster::outages::lose_service;
 use crate::support::k3s::{self, state};

@@ -3,7 +3,7 @@
 
 use std::process::Stdio;
 
-use k3sup_rs::pki::{Authority, CertificatePurpose, KeyPairPem, LeafSpec};
+use k3sup_rs_core::pki::{Authority, CertificatePurpose, KeyPairPem, LeafSpec};
 use rustix::process::{Pid, Signal};
 use serde_json::Value as Json;
 

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
-use k3sup_rs::remote::Executor;
+use k3sup_rs_ssh::Executor;
 
 /// Returns the program, which is read and hashed once for all tests.
 pub fn executor() -> Arc<Executor> {

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
-use k3sup_rs::rpc::client::{Client, connect};
+use k3sup_rs_store::rpc::client::{Client, connect};
 
 use super::{prerequisites, subnet, wait_for};
 

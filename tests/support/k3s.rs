@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::LazyLock;
 use std::time::UNIX_EPOCH;
 
-use k3sup_rs::pki::{Authority, CertificatePurpose, LeafSpec};
+use k3sup_rs_core::pki::{Authority, CertificatePurpose, LeafSpec};
 use serde_json::Value;
 
 use super::{Lab, prerequisites, wait_for};

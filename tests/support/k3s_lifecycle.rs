@@ -107,7 +107,10 @@ pub fn run(hosts: &mut impl Hosts) {
     std::fs::write(&passphrase, "correct horse\n").expect("written");
     std::fs::set_permissions(&passphrase, std::fs::Permissions::from_mode(0o600)).expect("a mode");
     ok(hosts, &["snapshot", "save"]);
-    ok(hosts, &["snapshot", "fetch", "latest", "-o", &bundle, "--passphrase-file", &passphrase]);
+    ok(
+        hosts,
+        &["snapshot", "fetch", "latest", "--file", &bundle, "--passphrase-file", &passphrase],
+    );
     create(hosts, "b");
 
     // server2 joined the cluster, so it has a server URL in its settings.

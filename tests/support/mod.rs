@@ -42,7 +42,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use k3sup_rs::rpc::client::TlsFiles;
+use k3sup_rs_store::rpc::client::TlsFiles;
 use serde_json::Value as Json;
 
 /// The binary under test: `K3SUP_TEST_PROGRAM` at compile time, or else the one that Cargo built

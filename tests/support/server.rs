@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use k3sup_rs::rpc::client::TlsFiles;
+use k3sup_rs_store::rpc::client::TlsFiles;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::store::Store;

@@ -8,9 +8,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use k3sup_rs::remote::hostkey::{HostKeyMode, HostKeys};
-use k3sup_rs::remote::ssh::keys::KeyRing;
-use k3sup_rs::remote::{
+use k3sup_rs_ssh::hostkey::{HostKeyMode, HostKeys};
+use k3sup_rs_ssh::ssh::keys::KeyRing;
+use k3sup_rs_ssh::{
     Become, ConnectOptions, Connection, Executor, RemoteError, Session, SshTarget, Target, connect,
 };
 use russh::keys::ssh_key::LineEnding;

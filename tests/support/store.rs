@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use k3sup_rs::rpc::client::{Client, TlsFiles, connect};
-use k3sup_rs::rpc::pb::etcdserverpb::alarm_request::AlarmAction;
-use k3sup_rs::rpc::pb::etcdserverpb::{
+use k3sup_rs_store::rpc::client::{Client, TlsFiles, connect};
+use k3sup_rs_store::rpc::pb::etcdserverpb::alarm_request::AlarmAction;
+use k3sup_rs_store::rpc::pb::etcdserverpb::{
     AlarmRequest, AlarmType, DeleteRangeRequest, HashKvRequest, Member, MemberAddRequest,
     MemberListRequest, MemberRemoveRequest, MoveLeaderRequest, PutRequest, RangeRequest,
     SnapshotRequest, StatusRequest, StatusResponse,

@@ -1,4 +1,4 @@
-//! Static checks: formatting, Clippy, and the dependency policy of `deny.toml`.
+//! Static checks: formatting, Clippy, doc comments, and the dependency policy of `deny.toml`.
 
 use anyhow::Result;
 use xshell::{Shell, cmd};
@@ -18,6 +18,12 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
 /// Fails if rustfmt would change a file.
 pub(crate) fn formatting(sh: &Shell) -> Result<()> {
     Ok(cmd!(sh, "cargo fmt --all --check").run()?)
+}
+
+/// Fails if rustdoc warns, as for a broken link.
+pub(crate) fn documentation(sh: &Shell) -> Result<()> {
+    let doc = cmd!(sh, "cargo doc --workspace --lib --no-deps --document-private-items --locked");
+    Ok(doc.env("CARGO_BUILD_WARNINGS", "deny").env_remove("RUSTC_WORKSPACE_WRAPPER").run()?)
 }
 
 /// Checks banned crates, licences and sources.

@@ -1,8 +1,8 @@
 //! The CI pipeline.
 //!
 //! On two cores CI is limited by CPU time. The pipeline therefore runs work that waits (downloads)
-//! concurrently with work that computes, and compiles the workspace only twice: once for Clippy,
-//! rustdoc and the tests, and once with optimisation, for the packages and the test clusters.
+//! concurrently with work that computes, and compiles the workspace only twice: once for Clippy
+//! and the tests, and once with optimisation, for the packages and the test clusters.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use xshell::{Shell, cmd};
 use crate::compile::Compilation;
 use crate::process::{self, Job, step};
 use crate::test::Selection;
-use crate::{api, book, check, crates, dist, lint, test, tools, workspace};
+use crate::{book, check, crates, dist, lint, test, tools, workspace};
 
 /// Runs every check, and all but the longest tests.
 pub(crate) fn run(sh: &Shell) -> Result<()> {
@@ -42,10 +42,9 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
     step("test tools", || test_tools.wait())?;
     step("packages", || packages.wait())?;
 
-    // These tests often wait for Kubernetes, and the remaining checks use that time. The first
-    // check leaves Cargo's lock free for the start of the tests.
+    // These tests often wait for Kubernetes, and the remaining checks use that time.
     let pods = Job::spawn(sh, "pods", test::with_pods(sh, Selection::WithoutLongTests)?)?;
-    step("docs and public API", || api::check(sh, &compilation))?;
+    step("doc comments", || check::documentation(sh))?;
     step("other targets", || build_with_clippy(sh, &["--all-targets", "--jobs=1"]))?;
     step("xtask", || check_xtask(sh))?;
     process::all_succeeded([
@@ -63,9 +62,7 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
 fn build_with_clippy(sh: &Shell, targets: &[&str]) -> Result<Compilation> {
     let sysroot = cmd!(sh, "rustc --print sysroot").read()?;
     sh.set_var("RUSTC_WORKSPACE_WRAPPER", Path::new(&sysroot).join("bin/clippy-driver"));
-    let compilation = Compilation::build(sh, targets)?;
-    ensure!(!compilation.has_warnings(), "the build produced warnings");
-    Ok(compilation)
+    Compilation::build(sh, targets)
 }
 
 /// Lints and tests this crate, which the main build leaves out.

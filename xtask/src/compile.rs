@@ -20,12 +20,12 @@ pub(crate) struct Compilation {
 }
 
 impl Compilation {
-    /// Type-checks the libraries, which is enough for rustdoc.
+    /// Type-checks the libraries.
     pub(crate) fn check_libraries(sh: &Shell) -> Result<Self> {
         Self::run(sh, &["check", "--lib"])
     }
 
-    /// Builds the targets that the flags `targets` select.
+    /// Builds the targets that the flags `targets` select. A warning is an error.
     pub(crate) fn build(sh: &Shell, targets: &[&str]) -> Result<Self> {
         Self::run(sh, &[&["build"], targets].concat())
     }
@@ -33,7 +33,8 @@ impl Compilation {
     fn run(sh: &Shell, args: &[&str]) -> Result<Self> {
         // Building xtask here would replace the running executable.
         let cargo =
-            cmd!(sh, "cargo {args...} --workspace --exclude xtask --locked --message-format json");
+            cmd!(sh, "cargo {args...} --workspace --exclude xtask --locked --message-format json")
+                .env("CARGO_BUILD_WARNINGS", "deny");
         eprintln!("$ {cargo}");
         let mut child = Command::from(cargo).stdout(Stdio::piped()).spawn()?;
         let mut messages = Vec::new();
@@ -47,13 +48,8 @@ impl Compilation {
             eprint!("{}", text(&message["message"]["rendered"]));
             messages.push(message);
         }
-        ensure!(child.wait()?.success(), "the workspace does not compile");
+        ensure!(child.wait()?.success(), "the workspace does not compile without warnings");
         Ok(Self { messages })
-    }
-
-    /// Returns whether the compiler printed a warning.
-    pub(crate) fn has_warnings(&self) -> bool {
-        self.messages.iter().any(|message| message["message"]["level"] == "warning")
     }
 
     /// Returns the compiled library of a package. There are several if build scripts or macros use
@@ -71,9 +67,7 @@ impl Compilation {
 
 /// A compiled library or procedural macro.
 pub(crate) struct Library<'a> {
-    /// Cargo's `compiler-artifact` message.
-    pub(crate) artifact: &'a JsonValue,
-    /// The file that `--extern` takes, in Cargo's `deps` directory.
+    /// The file that `--extern` takes.
     pub(crate) path: &'a Path,
 }
 
@@ -91,12 +85,7 @@ impl<'a> Library<'a> {
         let find =
             |wanted: &str| files().find(|file| file.extension().is_some_and(|e| e == wanted));
         // A library that is also a `cdylib` has no separate metadata file.
-        Some(Self { artifact, path: find(extension).or_else(|| find("rlib"))? })
-    }
-
-    /// Returns the crate name, with underscores.
-    pub(crate) fn name(&self) -> &'a str {
-        text(&self.artifact["target"]["name"])
+        Some(Self { path: find(extension).or_else(|| find("rlib"))? })
     }
 
     /// Returns the crate name and hash that identify this build, such as `bytes-0a1b2c3d`.

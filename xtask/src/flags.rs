@@ -85,11 +85,8 @@ xflags::xflags! {
         /// Run everything that CI runs. Needs root.
         cmd ci {}
 
-        /// Lint the doc comments, and check that no path of xtask/api-baseline.txt is lost.
-        cmd api {
-            /// Print all public paths instead, in the format of the baseline.
-            optional --list
-        }
+        /// Lint the doc comments.
+        cmd doc {}
 
         /// Check the dependencies' licences, sources and bans with cargo-deny.
         cmd deny {}

@@ -3,7 +3,6 @@
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this is a command-line tool")]
 #![expect(clippy::indexing_slicing, reason = "indexing a JSON value yields null for a missing key")]
 
-mod api;
 mod book;
 mod chaos;
 mod check;
@@ -17,7 +16,6 @@ mod install;
 mod k3s;
 mod lint;
 mod process;
-mod rustdoc;
 mod schemas;
 mod test;
 mod tools;
@@ -57,8 +55,7 @@ fn run(flags: Xtask) -> Result<()> {
         XtaskCmd::K3s(options) => k3s::run(sh, options),
         XtaskCmd::Vm(options) => vm::run(sh, options),
         XtaskCmd::Ci(_) => ci::run(sh),
-        XtaskCmd::Api(args) if args.list => api::list(sh, &Compilation::check_libraries(sh)?),
-        XtaskCmd::Api(_) => api::check(sh, &Compilation::check_libraries(sh)?),
+        XtaskCmd::Doc(_) => check::documentation(sh),
         XtaskCmd::Deny(_) => check::dependencies(sh),
         XtaskCmd::Tools(args) => tools::install(sh, &args.name),
         XtaskCmd::HostImage(args) => tools::host_image::install(sh, &args.name, &args.package)

@@ -46,17 +46,6 @@ impl Metadata {
         let ids = &self.0["workspace_members"];
         self.0["packages"].members().filter(|package| ids.members().any(|id| *id == package["id"]))
     }
-
-    /// Returns the normal dependencies of `package` as pairs of crate name and package ID.
-    pub(crate) fn dependencies(&self, package: &JsonValue) -> Vec<(&str, &JsonValue)> {
-        let nodes = self.0["resolve"]["nodes"].members();
-        nodes
-            .filter(|node| node["id"] == package["id"])
-            .flat_map(|node| node["deps"].members())
-            .filter(|dep| dep["dep_kinds"].members().any(|kind| kind["kind"].is_null()))
-            .map(|dep| (text(&dep["name"]), &dep["pkg"]))
-            .collect()
-    }
 }
 
 /// Returns the directory of a package from [`Metadata::members`].

@@ -6,7 +6,6 @@
 //! services, such as mDNS.
 
 /// Defines the symbols. Only our binaries invoke this, so users of the library keep glibc's own.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! support_older_glibc {
     () => {

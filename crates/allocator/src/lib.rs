@@ -112,12 +112,6 @@ pub fn release_when_idle() {
     });
 }
 
-// The former names of the public functions.
-#[doc(hidden)]
-pub use self::{
-    release_unused as give_back, release_when_idle as rest, shorten_purge_delay as spare,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -23,9 +23,3 @@ mod testing;
 pub use contents::{Contents, DecodedObject, Kind, Pair, StoredObject};
 pub use encryption::Keyring;
 pub use selector::Selector;
-
-/// Items for the other crates of k3sup-rs. They may change in any release.
-#[doc(hidden)]
-pub mod __private {
-    pub use crate::namespace::plan::keeps_edits;
-}

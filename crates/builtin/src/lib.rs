@@ -12,11 +12,6 @@ mod node;
 mod provisioner;
 
 pub use k3sup_rs_node::node::config::schema::server_keys;
+pub use kubernetes::current_release_path;
 pub use node::BuiltInReads;
 pub use provisioner::BuiltInProvisioner;
-
-/// Items for the other crates of k3sup-rs. They may change in any release.
-#[doc(hidden)]
-pub mod __private {
-    pub use crate::kubernetes::current_release_path;
-}

@@ -5,7 +5,7 @@
 //! bring back a server with old data mid-operation. All unrelated commands refuse to run while a
 //! fence exists. The fence also holds the state from which the next run resumes an interrupted one.
 
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use serde::{Deserialize, Serialize};
 
 /// The operation that a fence belongs to.
@@ -94,7 +94,7 @@ impl Fence {
     /// Returns the timestamp part of the restore ID, which appears in the names of backup
     /// directories.
     pub fn stamp(&self) -> &str {
-        crate::__private::restore_stamp(&self.restore_id)
+        restore_stamp(&self.restore_id)
     }
 
     /// Returns the commands to run on the control node to resolve the fence.
@@ -103,7 +103,6 @@ impl Fence {
     }
 
     /// Returns the steps that remove the fence.
-    #[doc(hidden)]
     pub fn remedy(&self) -> Remedy {
         let (resume, rollback) =
             (Remedy::run("restore --resume"), Remedy::run("restore --rollback"));
@@ -151,4 +150,9 @@ pub const LAST_RESTORE_PATH: &str = "server/restored.json";
 /// Returns the name under `server/db` to which a store's old directory is moved.
 pub fn backup_dir_name(stamp: &str) -> String {
     format!("etcd-old-{stamp}")
+}
+
+/// Returns the timestamp that starts the ID of a restore, and ends the names of its backup directories.
+pub fn restore_stamp(restore_id: &str) -> &str {
+    restore_id.split('-').next().unwrap_or_default()
 }

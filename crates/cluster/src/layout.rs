@@ -200,6 +200,24 @@ impl Default for ServerComponents {
     }
 }
 
+/// The file in the data directory that has the settings with which a built-in node has started.
+pub const NODE_ARGUMENTS_FILE: &str = "node-args.json";
+
+/// The value of a secret in [`NODE_ARGUMENTS_FILE`], and in K3s's annotation `k3s.io/node-args`.
+pub const OMITTED_ARGUMENT: &str = "********";
+
+/// Returns whether the built-in node skips the drop-in `name`. K3s reads the metadata that macOS copies beside a file
+/// and the lock of Emacs, and then stays down after its next boot.
+pub fn is_skipped_drop_in(name: &str) -> bool {
+    name.starts_with("._") || name.starts_with(".#")
+}
+
+/// Returns the key in [`crate::protocol::MachineFacts::files`] for the `node-ip` of the built-in node of `layout`.
+/// The rest of its configuration is left out, because it may have secrets.
+pub fn address_fact(layout: &Layout) -> String {
+    format!("{}#node-ip", layout.config_file)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

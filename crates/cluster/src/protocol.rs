@@ -24,7 +24,7 @@ pub(crate) mod store;
 
 pub use answers::{
     Cgroups, ChangeResult, Facts, HostError, HostErrorKind, Inode, Output, PackageFacts, PathFacts,
-    PathKind, PortListener, ReadResult, SavedSnapshot, ServiceFacts, UserFacts,
+    PathKind, PortListener, ReadResult, SavedSnapshot, ServiceFacts, UserFacts, provided_package,
 };
 use bytes::Bytes;
 pub use conditions::{EditBase, TaskConditions};
@@ -34,20 +34,22 @@ pub use helm::{HELM_WAIT_MS, HelmRelease, HelmReleaseSet};
 pub use http::{DownloadTarget, HostHttpResponse, HttpRequest};
 pub use kubernetes::{
     API_WAIT_MS, ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ApiRequest, ApiVerb,
-    DrainOptions, EmptySource, KubernetesApi, Maintenance, MaintenancePlan, Manifest,
-    ManifestReport, ManifestSet, NodeEffect, NodeMetadata, ObjectChange, ObjectChangeKind,
+    DrainObstacle, DrainObstacles, DrainOptions, EmptySource, KubernetesApi, Maintenance,
+    MaintenancePlan, Manifest, ManifestReport, ManifestSet, MovingHostPath, NodeEffect,
+    NodeMetadata, ObjectChange, ObjectChangeKind,
 };
 pub use logs::{LogLine, LogPage, LogPosition, LogQuery, LogSource, LogWriter};
 pub use machine::{MachineFacts, Mount, Nic, NicAddress};
+pub use maintenance::{ConditionProblem, ConditionRequest, ConditionState, ObjectCondition};
 pub use mark::{PROTOCOL_FINGERPRINT, has_protocol_fingerprint};
 pub use measure::{
     DiskSpeed, ListenOutcome, MeasureRequest, MeasureResult, MetricsSource, ProbeEndpoint,
     ProbeOutcome, Vitals,
 };
 pub use parts::{FileContent, LockHolder, PackageAction, SecretText, ServiceAction};
-pub use pods::{POD_PROBES_AT_ONCE, PodProbe};
+pub use pods::{KubeletRestart, POD_PROBES_AT_ONCE, PodProbe, PodRejection};
 use serde::{Deserialize, Serialize};
-pub use store::{StoreEndpoint, StoreMaintenance, StorePage, StoreStatus};
+pub use store::{StoreEndpoint, StoreMaintenance, StorePage, StoreStatus, StoredSecrets};
 
 use crate::layout::K3sNode;
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 
 use super::view::ClusterView;
@@ -89,7 +89,6 @@ impl SafetyFinding {
     }
 
     /// Returns the hint as steps.
-    #[doc(hidden)]
     pub fn remedy(&self) -> Remedy {
         let doctor = || Remedy::run("doctor").which("names the repair").then_again();
         self.hint.as_deref().map_or_else(doctor, Remedy::from_hint)

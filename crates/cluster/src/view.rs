@@ -87,7 +87,6 @@ pub struct ClusterView {
 /// The Kubernetes components of one built-in node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct KubernetesView {
     /// The version of the components; empty until the node has read it.
     pub version: String,
@@ -125,7 +124,6 @@ pub const LOG_COMPONENTS: [&str; 8] = [
 /// One Kubernetes component of a built-in node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ComponentView {
     /// The component's name, such as `kubelet`.
     pub name: String,

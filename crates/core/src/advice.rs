@@ -112,7 +112,7 @@ impl Remedy {
         Self::run("defrag").because("that compacts the store and clears the alarm")
     }
 
-    /// Takes over advice from a released type, which can hold it only as text.
+    /// Takes over advice from a type that holds it as text.
     pub fn from_hint(hint: &str) -> Self {
         let step = |text: &str| {
             let command = text.strip_circumfix("run `k3sup-rs ", '`');

@@ -3,7 +3,7 @@
 //! Directories are created with mode 0700 and files with mode 0600.
 
 pub mod fstab;
-pub(crate) mod local_mounts;
+pub mod local_mounts;
 mod tree;
 
 use std::ffi::OsStr;

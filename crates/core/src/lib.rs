@@ -14,8 +14,7 @@
 //! - [`digest`]: SHA-256 for bulk data.
 
 pub mod address;
-mod advice;
-mod compat;
+pub mod advice;
 pub mod digest;
 pub mod duration;
 pub mod error;
@@ -28,16 +27,3 @@ pub mod secret;
 pub mod vault;
 pub mod version;
 pub mod yaml;
-
-/// Items for the other crates of k3sup-rs. They may change in any release.
-#[doc(hidden)]
-pub mod __private {
-    pub use crate::advice::{Refusal, Remedy};
-
-    /// The mounts of this host.
-    pub mod local_mounts {
-        pub use crate::fs::local_mounts::{
-            DeclaredMount, MOUNT_TABLE, declared, missing_above, read_table, without_links,
-        };
-    }
-}

@@ -4,7 +4,6 @@
 pub type Files = &'static [(&'static str, &'static str)];
 
 /// Embeds files of the calling crate as [`Files`]. The paths are relative to its manifest.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! embed {
     ($($path:literal),* $(,)?) => {

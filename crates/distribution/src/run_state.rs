@@ -54,7 +54,6 @@ pub trait RunState {
     fn observed(&self, host: &str, read: &Read) -> Option<&ReadResult>;
 
     /// Returns the read of the cluster as `host` sees it, whose result [`Self::cluster_view`] considers.
-    #[doc(hidden)]
     fn cluster_read(&self, _host: &str) -> Option<Read> {
         None
     }

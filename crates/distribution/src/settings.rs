@@ -69,7 +69,6 @@ pub fn configured_address(engine: &Engine, name: &str, vars: &Vars) -> String {
 
 /// Returns the address or DNS name of the host `name`. `ansible_ssh_host` counts only if there is
 /// no other, because it is often a public address beside a private one.
-#[doc(hidden)]
 pub fn host_address(engine: &Engine, name: &str, vars: &Vars) -> String {
     let is_address = name.parse::<IpAddr>().is_ok();
     eval_host_var(engine, vars, "ansible_host")

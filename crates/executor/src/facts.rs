@@ -8,10 +8,9 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::path::Path;
 
-use k3sup_rs_cluster::__private::address_fact;
 use k3sup_rs_cluster::addresses::InstalledNode;
 use k3sup_rs_cluster::k3s::installed::Files as _;
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
+use k3sup_rs_cluster::layout::{Distribution, Layout, Role, address_fact};
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{Cgroups, Facts};
 

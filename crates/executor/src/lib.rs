@@ -13,7 +13,7 @@ mod extension;
 mod facts;
 pub mod files;
 pub mod frame;
-mod http;
+pub mod http;
 pub mod installed_k3s;
 pub mod lab;
 mod lock;
@@ -32,9 +32,3 @@ pub use node_admin::NodeAdmin;
 pub use serve::{Host, blocking, serve};
 pub use stdio::{serve_stdio, standalone_main};
 pub use users::user_name;
-
-/// Items for the other crates of k3sup-rs. They may change in any release.
-#[doc(hidden)]
-pub mod __private {
-    pub use crate::http::send as send_http;
-}

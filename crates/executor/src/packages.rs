@@ -7,9 +7,10 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::__private::provided_package;
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{CommandSpec, HostError, PackageAction, PackageFacts};
+use k3sup_rs_cluster::protocol::{
+    CommandSpec, HostError, PackageAction, PackageFacts, provided_package,
+};
 use k3sup_rs_core::limits::PACKAGES_TIMEOUT_MS;
 
 use crate::commands;

@@ -18,9 +18,3 @@ pub mod reset;
 pub use node::{K3sReads, server_components};
 pub use prepare::{PinnedK3s, k3s_supervisor, pinned_k3s, planned_versions, resolve_k3s_channel};
 pub use provisioner::K3sProvisioner;
-
-/// Items for the other crates of k3sup-rs. They may change in any release.
-#[doc(hidden)]
-pub mod __private {
-    pub use crate::host::store::kine_socket;
-}

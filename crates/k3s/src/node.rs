@@ -1,6 +1,6 @@
 //! The name, components and listeners of a K3s node, and the reads that observe it.
 
-use k3sup_rs_ansible::__private::{GIVEN_NODE_NAME, can_name_node, is_named_by_hostname};
+use k3sup_rs_ansible::inventory::{GIVEN_NODE_NAME, can_name_node, is_named_by_hostname};
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::k3s::flags;
 use k3sup_rs_cluster::layout::{

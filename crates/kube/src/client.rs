@@ -42,7 +42,6 @@ pub trait Transport: Send + Sync {
     }
 
     /// Opens the watch at `path`, and yields whenever data arrives. Returns `None` if that is not possible.
-    #[doc(hidden)]
     fn watch<'a>(&'a self, _path: &'a str) -> BoxFuture<'a, Option<BoxStream<'static, ()>>> {
         Box::pin(async { None })
     }

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::__private::DrainObstacle;
+use k3sup_rs_cluster::protocol::DrainObstacle;
 use serde_json::{Map, Value as Json, json};
 
 use crate::json::{items, text};

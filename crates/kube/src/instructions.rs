@@ -80,7 +80,7 @@ pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiE
         ApiQuery::SandboxFailures => {
             return Ok(ReadResult::Names(pod_probe::sandbox_failures(client).await));
         }
-        _ => return Err(unknown_instruction()),
+        ApiQuery::Host(_) => return Err(unknown_instruction()),
     };
     Ok(ReadResult::Kubernetes(answer))
 }
@@ -139,7 +139,7 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
         }
         ApiAction::WithdrawPods(nodes) => withdrawal::withdraw_running(client, &nodes).await?,
         ApiAction::Delete(path) => delete(client, &path).await?,
-        _ => return Err(unknown_instruction()),
+        ApiAction::Host(_) => return Err(unknown_instruction()),
     }
     Ok(ApiAnswer::Done)
 }

@@ -6,8 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::__private::NO_SANDBOX;
-use k3sup_rs_cluster::checks::workloads::NetworkResult;
+use k3sup_rs_cluster::checks::workloads::{NO_SANDBOX, NetworkResult};
 use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use k3sup_rs_core::address::bracketed;
 use serde_json::{Value as Json, json};

@@ -9,6 +9,7 @@ use std::fmt::Write as _;
 
 use k3sup_rs_cluster::protocol::{ApiError, NodeMetadata, ObjectChange, ObjectChangeKind};
 use serde_json::{Map, Value as Json, json};
+pub use successors::{Successor, forget_successor, save_node_metadata};
 
 use crate::objects::Node;
 use crate::{Client, escape};

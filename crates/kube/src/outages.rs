@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::checks::workloads::{NodeLoss, WorkloadFacts};
 use k3sup_rs_cluster::protocol::ApiError;
+pub use with_data::survey_with_data;
 
 use crate::Client;
 use crate::controller_probe::is_test_pod;

@@ -26,7 +26,7 @@ static BUILT_IN: NodeProfile = NodeProfile {
 
 static K3S: NodeProfile = NodeProfile {
     store_tls_files: k3sup_rs_k3s::host::store_tls_files,
-    store_socket: k3sup_rs_k3s::__private::kine_socket,
+    store_socket: k3sup_rs_k3s::host::kine_socket,
     store_metrics_port: Some(K3S_METRICS_PORT),
     log_lines: SEARCHED_LINES,
 };

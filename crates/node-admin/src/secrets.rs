@@ -1,9 +1,8 @@
 //! Reads the Secrets from the host's datastore, to tell which are encrypted. No value leaves the host.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::__private::StoredSecrets;
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{HostError, StoreEndpoint};
+use k3sup_rs_cluster::protocol::{HostError, StoreEndpoint, StoredSecrets};
 use k3sup_rs_core::error::chain;
 use k3sup_rs_store::rpc::client::Client;
 use k3sup_rs_store::rpc::pb::etcdserverpb::kv_client::KvClient;
@@ -22,8 +21,8 @@ const PAGE_KEYS: i64 = 50;
 /// Handles [`k3sup_rs_cluster::protocol::HostQuery::StoredSecrets`].
 pub(crate) async fn inspect(endpoint: &StoreEndpoint) -> HostResult<StoredSecrets> {
     let socket = (profile::select(endpoint.is_k3s).store_socket)(&endpoint.data_dir);
-    let mut secrets = StoredSecrets::default();
-    secrets.is_in_own_store = socket.is_none();
+    let mut secrets =
+        StoredSecrets { is_in_own_store: socket.is_none(), ..StoredSecrets::default() };
     let mut request = RangeRequest {
         key: StoredSecrets::PREFIX.into(),
         range_end: RANGE_END.into(),

@@ -30,11 +30,12 @@ pub struct RotateCaRequest {
     pub until: Option<CaRolloverStage>,
     /// A directory with custom CAs on the first server. Only K3s accepts them.
     pub ca_dir: Option<String>,
+    /// Also replaces the key that signs the tokens of service accounts. Only the built-in node can.
+    pub service_account_key: bool,
 }
 
 /// The keys that a CA rotation replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RotationScope {
     /// All CAs.
     Cas,
@@ -127,24 +128,16 @@ pub async fn rotate_ca(
     context: &Context,
     request: &RotateCaRequest,
 ) -> Result<CaRotation, Failure> {
-    rotate_ca_with_scope(context, request, RotationScope::Cas).await
-}
-
-/// Replaces the CAs of the running cluster, and the other keys in `scope`.
-pub async fn rotate_ca_with_scope(
-    context: &Context,
-    request: &RotateCaRequest,
-    scope: RotationScope,
-) -> Result<CaRotation, Failure> {
+    let with_key = request.service_account_key;
+    let scope = if with_key { RotationScope::CasAndServiceAccountKey } else { RotationScope::Cas };
     context.refuse_selection("a node that is left out would not trust the others")?;
     let inventory = context.inventory()?;
     reject_pinned_ca(&inventory)?;
-    if scope == RotationScope::CasAndServiceAccountKey && !kubernetes::is_enabled(&inventory) {
+    if with_key && !kubernetes::is_enabled(&inventory) {
         let message = "--service-account-key does not apply: the cluster runs no Kubernetes";
         return Err(Failure::new(ExitCode::BadInput, message).hint("omit it"));
     }
     let distribution = distribution::select(inventory.distribution);
-    let with_key = scope == RotationScope::CasAndServiceAccountKey;
     OperationRequest::new(context, OperationSpec::ROTATE_CA, &inventory)
         .with_arguments(with_key.then_some("--service-account-key"))
         .with_arguments(request.ca_dir.iter().flat_map(|path| ["--path", path]))

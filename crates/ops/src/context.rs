@@ -230,11 +230,6 @@ impl Context {
         }
     }
 
-    /// Returns the login if it has been given or asked for.
-    pub fn cached_login(&self) -> Option<LoginOptions> {
-        self.login.lock().clone()
-    }
-
     /// Returns a connector to the hosts of `inventory` that reports no progress and leaves stopped
     /// lab hosts (hosts simulated on the control node) stopped.
     pub fn connector(&self, inventory: &Inventory) -> Result<InventoryConnector, Failure> {

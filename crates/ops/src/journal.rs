@@ -7,11 +7,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use etcetera::BaseStrategy;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::__private::step_journal;
 use k3sup_rs_runner::envelope::OperationRecord;
 use k3sup_rs_runner::history::{RunHistory, RunRecord, RunStatus};
 use k3sup_rs_runner::operator::owner;
-use k3sup_rs_runner::{Journal, JournalFooter, JournalHeader, history};
+use k3sup_rs_runner::{Journal, JournalFooter, JournalHeader, history, step_journal};
 
 use crate::cluster_state::io_failure;
 use crate::{Context, operation};
@@ -107,7 +106,6 @@ pub fn list(cluster: Option<&str>, limit: usize) -> Result<Vec<RunRecord>, Failu
 
 /// A run that changed a cluster, as the cluster's servers record it.
 #[derive(Clone, Debug, serde::Serialize)]
-#[non_exhaustive]
 pub struct RecordedRun {
     /// The summary.
     #[serde(flatten)]

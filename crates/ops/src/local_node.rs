@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_cluster::protocol::KubernetesApi;
 use k3sup_rs_cluster::view::CertificateView;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, SUPERVISOR_PORT};
 use k3sup_rs_core::secret::Secret;

@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
-pub(crate) use k3sup_rs_runner::envelope::__private::Expectation;
-pub(crate) use k3sup_rs_runner::envelope::OperationSpec;
 use k3sup_rs_runner::envelope::{ClusterRecords, Envelope, Supervisor, read_records, supervise};
+pub(crate) use k3sup_rs_runner::envelope::{Expectation, OperationSpec};
 use k3sup_rs_runner::event::{ChangePlan, Event, EventSink};
 
 use crate::client::{ClientResult, HostClient};

@@ -120,7 +120,6 @@ impl<'a> PlaybookRun<'a> {
 
     /// Declares that the inventory was generated in order to add one host. It then neither names the
     /// cluster nor is recorded.
-    #[doc(hidden)]
     pub fn with_generated_inventory(self) -> Self {
         Self { command: Some(OperationSpec::JOIN), ..self }
     }

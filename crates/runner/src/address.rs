@@ -6,9 +6,10 @@
 use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
-use k3sup_rs_cluster::__private::address_fact;
 use k3sup_rs_cluster::addresses::{InstalledNode, NodeAddresses, first_address};
-use k3sup_rs_cluster::layout::{Distribution, K3sNode, Layout, Role, external_installation};
+use k3sup_rs_cluster::layout::{
+    Distribution, K3sNode, Layout, Role, address_fact, external_installation,
+};
 use k3sup_rs_cluster::protocol::{Facts, Read};
 use k3sup_rs_cluster::view::{Datastore, DiskView};
 use k3sup_rs_cluster::virtual_ip::first_own_address;
@@ -110,7 +111,6 @@ impl NodeLocation {
 
     /// Returns the addresses that the node of `host` has and should have. `config` is the content
     /// of its configuration file.
-    #[doc(hidden)]
     pub fn addresses(
         &self,
         engine: &Engine,
@@ -139,8 +139,10 @@ impl NodeLocation {
             Some(adopted) => {
                 let address = adopted.settings.get("node-ip").and_then(|list| list.first());
                 let address = address.filter(|_| setting("node-ip").is_none());
-                let mut installed = InstalledNode::default();
-                installed.unmanaged_address = address.and_then(|it| first_address(it));
+                let installed = InstalledNode {
+                    unmanaged_address: address.and_then(|it| first_address(it)),
+                    ..InstalledNode::default()
+                };
                 Some(installed)
             }
             None => config.map(|text| InstalledNode::parse(file, &String::from_utf8_lossy(text))),

@@ -287,7 +287,7 @@ impl ClusterState {
             self.plan = Some(if self.has_external_datastore {
                 bootstrap::decide_external(&servers)?
             } else if hosts.iter().any(may_keep_sqlite) {
-                k3sup_rs_cluster::__private::decide_keeping_sqlite(&servers)?
+                k3sup_rs_cluster::bootstrap::decide_keeping_sqlite(&servers)?
             } else {
                 bootstrap::decide(&servers, false)?
             });

@@ -32,11 +32,9 @@ pub trait Connector: Send + Sync {
     ) -> BoxFuture<'a, Result<Box<dyn Session>, RemoteError>>;
 
     /// Takes back a session of `become_user` on `host` that a run no longer needs.
-    #[doc(hidden)]
     fn give_back(&self, _host: &str, _become_user: Option<String>, _session: Box<dyn Session>) {}
 
     /// Lets `duration` pass on the hosts. Simulated hosts may need less real time for that.
-    #[doc(hidden)]
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
         Box::pin(tokio::time::sleep(duration))
     }

@@ -16,11 +16,9 @@
 pub mod address;
 mod cluster;
 mod cluster_variables;
-mod compat;
 mod context;
 pub mod control;
 mod distribution;
-#[doc(hidden)]
 pub mod envelope;
 pub mod event;
 mod execution;
@@ -47,7 +45,6 @@ mod tests;
 pub mod token;
 mod transaction;
 mod variables;
-#[doc(hidden)]
 pub mod waiter;
 mod workloads;
 
@@ -75,7 +72,7 @@ pub use hosts::lock::OperationLock;
 use hosts::lock::RunLock;
 use hosts::lock_renewal::{RENEWAL_INTERVAL, while_renewing};
 pub use inspect::{inspect, inspect_run};
-pub use journal::{Journal, JournalFooter, JournalHeader};
+pub use journal::{Journal, JournalFooter, JournalHeader, step_journal};
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Inherited, Playbook, Setting, VarLayer};
 use k3sup_rs_ansible::template::Var;
@@ -91,16 +88,9 @@ pub use preflight::{SurveyPurpose, examine};
 pub use preview::{Preview, PreviewRequest, preview, preview_with_warnings};
 use serde_json::{Value as Json, json};
 use token::{TokenPolicy, use_token};
+pub use transaction::drains::drain_options;
 use variables::hostvars_cache::{CowArc, HostVarsCache};
-#[doc(hidden)]
 pub use workloads::volumes;
-
-/// Items for the other crates of k3sup-rs. They may change in any release.
-#[doc(hidden)]
-pub mod __private {
-    pub use crate::journal::step_journal;
-    pub use crate::transaction::drains::drain_options;
-}
 
 /// The Ansible version whose playbook semantics are implemented.
 const ANSIBLE_VERSION: &str = "2.19.0";

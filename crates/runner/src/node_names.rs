@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_ansible::__private::{GIVEN_NODE_NAME, has_two_names};
+use k3sup_rs_ansible::inventory::{GIVEN_NODE_NAME, has_two_names};
 use k3sup_rs_ansible::template::{Var, Vars};
 use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_distribution::settings::eval_host_var;

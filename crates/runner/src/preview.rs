@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use futures::executor::block_on;
 use futures::future::BoxFuture;
-use k3sup_rs_ansible::__private::{can_name_node, is_named_by_hostname};
+use k3sup_rs_ansible::inventory::{can_name_node, is_named_by_hostname};
 use k3sup_rs_ansible::template::{Engine, Reference, Syntax, Var, Vars};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult};

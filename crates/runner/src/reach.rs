@@ -163,7 +163,6 @@ impl InventoryConnector {
     }
 
     /// Never starts the lab hosts `names`, which stand for lost machines.
-    #[doc(hidden)]
     #[must_use]
     pub fn leaving_out(self, names: &[String]) -> Self {
         Self { left_out: names.to_vec(), ..self }
@@ -171,7 +170,6 @@ impl InventoryConnector {
 
     /// Lets [`Self::session`] return the sessions of a run without changes, which saves a login. Nothing checks
     /// that they are still open, so they must be used at once.
-    #[doc(hidden)]
     #[must_use]
     pub fn keeping_sessions(self) -> Self {
         Self { idle_sessions: Some(Mutex::default()), ..self }

@@ -18,7 +18,6 @@ pub trait WaitContext {
     fn should_stop(&self) -> bool;
 
     /// Lets `duration` pass on the hosts.
-    #[doc(hidden)]
     fn sleep(&self, duration: Duration) -> LocalBoxFuture<'_, ()> {
         Box::pin(tokio::time::sleep(duration))
     }

@@ -7,7 +7,6 @@
 //! plans. [`connect`] turns a [`Target`] into a [`Session`].
 
 mod binaries;
-mod compat;
 mod compressed_cache;
 pub mod config;
 mod elf;

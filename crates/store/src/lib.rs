@@ -2,7 +2,6 @@
 //!
 //! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
 
-mod compat;
 pub mod raft;
 pub mod rpc;
 pub mod store;

@@ -40,7 +40,6 @@ pub struct Settings {
 /// The file system that `up` mounts for the repository.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Mount {
     path: PathBuf,
     src: String,

@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use k3sup_rs_core::__private::local_mounts::{self, MOUNT_TABLE, read_table, without_links};
 use k3sup_rs_core::digest::Sha256;
+use k3sup_rs_core::fs::local_mounts::{self, MOUNT_TABLE, read_table, without_links};
 use k3sup_rs_core::fs::{create_private_dir, fstab, parent, remove_dir_all, sync_dir};
 
 use crate::{Config, Result, at, attributes};

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_core::__private::local_mounts::without_links;
+use k3sup_rs_core::fs::local_mounts::without_links;
 use k3sup_rs_core::fs::parent;
 
 use crate::directory::{Directory, OWN_PREFIX, device, staged};

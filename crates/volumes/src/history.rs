@@ -19,7 +19,6 @@ pub(crate) const RELEASES: &str = "releases";
 /// One snapshot of restic.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Backup {
     /// restic's short ID.
     pub id: String,
@@ -127,7 +126,6 @@ impl std::fmt::Display for Backup {
 /// The rule that selects one of a volume's backups.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum BackupChoice {
     /// The newest complete one.
     #[default]

@@ -12,7 +12,6 @@ use crate::{
 /// A request to a node. It comes with its configuration, so it works before the node is installed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Request {
     /// Returns the [`NodeState`].
     State,

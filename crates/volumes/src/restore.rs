@@ -19,7 +19,6 @@ use crate::{
 /// The options of a restore.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct RestoreOptions {
     /// The backup of each volume.
     pub choice: BackupChoice,
@@ -37,7 +36,6 @@ pub struct RestoreOptions {
 
 /// What a restore has done with one volume, or would do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Restoration {
     /// The claim, as `namespace/name`.
     pub claim: String,
@@ -58,7 +56,6 @@ pub struct Restoration {
 /// The outcome of a restore for one volume.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum RestoreResult {
     /// It gets the files of this backup.
     Restored(Box<Backup>),

@@ -15,7 +15,6 @@ const GRACE_SECONDS: u64 = 3600;
 /// The results of a node's last runs. Losing them loses no backup.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct NodeState {
     /// A random ID of this installation.
     pub(crate) writer: String,
@@ -39,7 +38,6 @@ pub struct NodeState {
 /// The result of a volume's last backup.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct VolumeState {
     /// The volume.
     pub volume: Volume,

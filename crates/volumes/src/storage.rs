@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use k3sup_rs_core::__private::local_mounts::{
+use k3sup_rs_core::fs::local_mounts::{
     self, DeclaredMount, MOUNT_TABLE, read_table, without_links,
 };
 use serde::{Deserialize, Serialize};
@@ -35,7 +35,6 @@ const REMOTE: [&str; 7] = [
 /// What restic needs on a node to reach the repository.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Storage {
     /// The mount point of the node's own file system that holds it.
     pub own_disk: Option<PathBuf>,
@@ -50,7 +49,6 @@ pub struct Storage {
 /// A storage server, as a node sees it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Server {
     /// Its name or address.
     pub name: String,

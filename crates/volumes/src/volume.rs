@@ -16,7 +16,6 @@ const HOSTNAME: &str = "kubernetes.io/hostname";
 /// A `PersistentVolume` that has or had a claim.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Volume {
     /// The claim, as `namespace/name`.
     pub claim: String,

@@ -10,9 +10,9 @@ use k3sup_rs_ansible::inventory::{Inventory, InventoryDocument, InventorySources
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::{self, SourceDiagnostic};
+use k3sup_rs_ops::inventory_source::{DEFAULT_INVENTORY, address_and_port};
 
 use crate::cli::output;
-use crate::ops::inventory_source::{DEFAULT_INVENTORY, address_and_port};
 
 /// The release of upstream Kubernetes that the questions suggest, as the manual does.
 const SUGGESTED_KUBERNETES: &str = "v1.34.3";
@@ -28,18 +28,18 @@ Examples:
   k3sup-rs init
   k3sup-rs init --kubernetes-version v1.34.3 --user ops --servers server1,server2,server3
   k3sup-rs init --distribution k3s --servers 192.0.2.11 --agents gpu=ops@192.0.2.21")]
-pub struct Args {
+pub(crate) struct Args {
     /// Servers, which run the control plane; comma-separated or repeated
-    #[arg(long, alias = "server", value_name = "HOSTS", value_delimiter = ',')]
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
     servers: Vec<String>,
     /// Agents, which run workloads
-    #[arg(long, alias = "agent", value_name = "HOSTS", value_delimiter = ',')]
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
     agents: Vec<String>,
     /// Hosts that balance the servers' ports
-    #[arg(long, alias = "loadbalancer", value_name = "HOSTS", value_delimiter = ',')]
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
     loadbalancers: Vec<String>,
     /// Name of the cluster
-    #[arg(long, alias = "cluster-name")]
+    #[arg(long)]
     name: Option<String>,
     /// Software to install: K3s, or the built-in node [default: builtin with --kubernetes-version,
     /// otherwise k3s]
@@ -64,10 +64,10 @@ pub struct Args {
     #[arg(long, value_name = "FILE")]
     ssh_key: Option<String>,
     /// File to write, or `-` for standard output
-    #[arg(long, short_alias = 'o', value_name = "FILE", default_value = DEFAULT_INVENTORY, value_parser = crate::cli::options::output_file())]
+    #[arg(long, value_name = "FILE", default_value = DEFAULT_INVENTORY)]
     file: PathBuf,
     /// Overwrite the file if it exists
-    #[arg(long, alias = "force")]
+    #[arg(long)]
     overwrite: bool,
 }
 
@@ -106,7 +106,7 @@ impl Software {
 }
 
 /// Runs the command.
-pub fn run(args: &Args) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let path = args.file.as_path();
     let prints = path == Path::new("-");
     // Checked early, so that nobody answers the questions in vain.

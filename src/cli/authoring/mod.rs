@@ -1,4 +1,4 @@
 //! The commands that help to write an inventory.
 
-pub mod init;
-pub mod schema;
+pub(super) mod init;
+pub(super) mod schema;

@@ -14,14 +14,14 @@ Examples:
 
 Editors that use the YAML language server find the schema through a first line such as:
   # yaml-language-server: $schema=inventory.schema.json")]
-pub struct Args {
+pub(crate) struct Args {
     /// Describe a file in `group_vars` or `host_vars` instead of an inventory
     #[arg(long)]
     variables: bool,
 }
 
 /// Runs the command.
-pub fn run(args: &Args) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let subject = if args.variables { SchemaSubject::Variables } else { SchemaSubject::Inventory };
     output::json(&json_schema(subject))
 }

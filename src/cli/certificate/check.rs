@@ -2,13 +2,13 @@
 
 use clap::ValueEnum;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ops::certificate::{self, CertificateListing};
+use k3sup_rs_ops::journal::now_unix_s;
 use serde_json::json;
 
-use super::{LocalNodeArgs, warn_about_cluster_options};
+use super::LocalNodeArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::target::Target;
-use crate::ops::certificate::{self, CertificateListing};
-use crate::ops::journal::now_unix_s;
 use crate::report::certificates::{Row, row, text};
 
 /// The four output formats that K3s supports for certificates.
@@ -35,7 +35,7 @@ Examples:
 
 STATE is OK, WARNING (fewer than 120 days left) or EXPIRED. Exits with 1 if a certificate has
 expired, and with 4 if a host is unreachable.")]
-pub struct Check {
+pub(crate) struct Check {
     /// Cluster options
     #[command(flatten)]
     target: Target,
@@ -48,9 +48,12 @@ pub struct Check {
 }
 
 pub(super) async fn run(args: Check) -> Result<(), Failure> {
-    let node = args.node.find(&args.target.inventory, &args.target.occurrences);
+    let node = args.node.find(&args.target.inventory);
     let CertificateListing { certificates, unreachable } = if let Some(node) = node {
-        warn_about_cluster_options(&args.target.occurrences);
+        let Target { inventory, extra_vars, .. } = &args.target;
+        let unused =
+            [("--inventory", inventory.is_given()), ("--extra-vars", !extra_vars.is_empty())];
+        output::warn_unused("the local node", unused);
         let certificates = node.certificates().into_iter().map(|view| (String::new(), view));
         CertificateListing { certificates: certificates.collect(), unreachable: Vec::new() }
     } else {

@@ -101,7 +101,7 @@ fn section(command: &Command, common: &[String]) -> Vec<String> {
 
 fn row(argument: &Arg) -> String {
     let short = argument.get_long().and(argument.get_short());
-    let short = short.map(|letter| format!("-{letter}, ")).unwrap_or_default();
+    let short = short.map_or_default(|letter| format!("-{letter}, "));
     let mut sentences: Vec<String> = argument.get_help().iter().map(ToString::to_string).collect();
     if argument.get_action().takes_values() {
         if !argument.is_hide_possible_values_set() {

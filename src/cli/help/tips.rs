@@ -26,11 +26,14 @@ const COMMANDS: [(&[&str], &str); 15] = [
 ];
 
 /// The options that other tools' options correspond to.
-const OPTIONS: [(&[&str], &str); 4] = [
+const OPTIONS: [(&[&str], &str); 7] = [
     (&["--dry-run", "--dryrun", "--noop", "--plan", "--preview", "-n"], "--check"),
     (&["--auto-approve", "--assume-yes", "--no-confirm"], "--yes"),
     (&["--config", "--hosts"], "--inventory"),
     (&["--json", "--format"], "--output"),
+    (&["-o", "--output"], "--file"),
+    (&["--force"], "--overwrite"),
+    (&["-i", "--identity"], "--ssh-key"),
 ];
 
 /// Replaces the suggestions in `error` if the user's intent is known. `command` is the subcommand

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use k3sup_rs_cluster::protocol::{HttpRequest, KubernetesApi};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_kube::__private::{end_interrupted_drains, resume_applications, stop_applications};
+use k3sup_rs_kube::maintenance::{end_interrupted_drains, resume_applications, stop_applications};
 use k3sup_rs_kube::{Client, LocalTransport};
 
 use crate::cli::output;
@@ -64,7 +64,7 @@ pub(super) async fn check_api(
         timeout_ms: CHECK_TIMEOUT_MS,
         ..HttpRequest::default()
     };
-    let response = k3sup_rs_executor::__private::send_http(&request).await;
+    let response = k3sup_rs_executor::http::send(&request).await;
     match response.map_err(|error| failure(error.message))? {
         response if response.status == 200 => Ok(()),
         response => Err(failure(format!("{}: {}", request.url, response.reason))),

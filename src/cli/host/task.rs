@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ops::snapshot::s3_probe::S3Probe;
 use k3sup_rs_volumes::{Config, Request, Restoration};
 use serde::de::DeserializeOwned;
 
 use super::node_task::{self, Applications};
 use crate::cli::output;
-use crate::ops::snapshot::s3_probe::S3Probe;
 
 #[derive(Debug, clap::Subcommand)]
 pub(in crate::cli) enum Command {

@@ -16,7 +16,7 @@ Examples:
   k3sup-rs get-config --host 192.168.0.100 --user ubuntu
   k3sup-rs get-config --host 192.168.0.100 --merge --local-path $HOME/.kube/config --context home
   k3sup-rs get-config --local")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     login: Login,
     #[command(flatten)]
@@ -27,7 +27,7 @@ pub struct Args {
 
 /// Fetches the kubeconfig and saves it. The connector does not start stopped lab hosts (`false`)
 /// and reports no progress.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let inventory = args.login.single_server_inventory()?.inventory(&[])?;
     let connector =
         InventoryConnector::new(&inventory, &args.passwords.ask()?, false, Arc::new(|_, _| {}));

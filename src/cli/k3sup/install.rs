@@ -5,6 +5,7 @@ use std::sync::Arc;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::token::Token;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ops::adopt;
 use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
 
@@ -13,7 +14,6 @@ use super::save::KubeconfigSaveArgs;
 use super::{InventoryDraft, K3sArgs, up};
 use crate::cli::output;
 use crate::cli::prompt::Passwords;
-use crate::ops::adopt;
 
 /// Arguments of `install`.
 #[derive(Debug, clap::Args)]
@@ -27,7 +27,7 @@ Examples:
 
 Add servers and agents afterwards with `k3sup-rs join`. Running the command again applies only the
 options that changed. To set up several hosts at once, use an inventory and `k3sup-rs up`.")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     login: Login,
     #[command(flatten)]
@@ -55,7 +55,7 @@ pub struct Args {
 
 /// Installs K3s, unless `--skip-install` is set, and fetches the kubeconfig. With `--skip-install`,
 /// the connector does not start stopped lab hosts (`false`).
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let login_options = args.passwords.ask()?;
     let single_host = args.login.single_server_inventory()?.inventory(&args.k3s.extra_vars())?;
     let login = &args.login;

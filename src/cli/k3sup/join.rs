@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use k3sup_rs_ansible::template::with_templates_disabled;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ops::inventory_source::address_and_port;
+use k3sup_rs_ops::{adopt, cluster_state};
 use serde_json::{Map, Value as Json};
 
 use super::login::{Login, host_name, quoted};
 use super::{InventoryDraft, K3sArgs, up};
 use crate::cli::output;
 use crate::cli::prompt::Passwords;
-use crate::ops::inventory_source::address_and_port;
-use crate::ops::{adopt, cluster_state};
 
 /// Arguments of `join`.
 #[derive(Debug, clap::Args)]
@@ -23,7 +23,7 @@ Examples:
 
 The cluster's version, settings and token are read from the existing server over SSH and applied to
 the new node.")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     login: Login,
     #[command(flatten)]
@@ -66,7 +66,7 @@ pub struct Args {
 }
 
 /// Reads the cluster's configuration from the server and adds the host.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     if !args.server {
         let server_options =
             [("--no-extras", args.k3s.no_extras), ("--tls-san", !args.k3s.tls_san.is_empty())];

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ops::server;
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions};
 use k3sup_rs_ssh::Session;
 use serde_json::{Map, Value as Json};
 
 use super::InventoryDraft;
-use crate::ops::server;
 
 /// The address of the control node.
 const LOCALHOST: &str = "127.0.0.1";

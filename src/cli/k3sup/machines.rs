@@ -4,9 +4,9 @@ use std::path::Path;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::{self, Node, SourceDiagnostic, SourcePosition, did_you_mean};
+use k3sup_rs_ops::inventory_source::failure;
 
 use crate::cli::output;
-use crate::ops::inventory_source::failure;
 
 const KEYS: [&str; 2] = ["hostname", "ip"];
 

@@ -1,14 +1,14 @@
 //! The k3sup-compatible commands. Each builds an inventory from its flags and runs the
 //! corresponding inventory-based operation.
 
-pub mod get_config;
-pub mod install;
-pub mod join;
+pub(super) mod get_config;
+pub(super) mod install;
+pub(super) mod join;
 mod login;
 mod machines;
-pub mod node_token;
-pub mod plan;
-pub mod ready;
+pub(super) mod node_token;
+pub(super) mod plan;
+pub(super) mod ready;
 mod save;
 
 use std::collections::BTreeMap;
@@ -16,17 +16,17 @@ use std::collections::BTreeMap;
 use k3sup_rs_ansible::inventory::{Inventory, InventoryRequest, ValidationLevel};
 use k3sup_rs_cluster::k3s::installed::config_from_arguments;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::playbook_run::{PlaybookRun, Purpose};
+use k3sup_rs_ops::{self as ops, inventory_source};
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions};
 use login::Login;
 use serde_json::{Map, Value as Json, json};
 
 use super::playbook::RunArgs;
-use crate::ops::playbook_run::{PlaybookRun, Purpose};
-use crate::ops::{self, inventory_source};
 
 /// The k3sup flags that select and configure K3s.
 #[derive(Clone, Debug, clap::Args)]
-pub struct K3sArgs {
+pub(crate) struct K3sArgs {
     /// K3s version, such as v1.36.3+k3s1
     #[arg(long, value_name = "VERSION")]
     k3s_version: Option<String>,
@@ -96,9 +96,8 @@ impl K3sArgs {
     /// Returns the arguments for a run limited to `host`.
     fn run_args(&self, login: &Login, host: &str) -> Result<RunArgs, Failure> {
         Ok(RunArgs {
-            inventory: login.display_name()?.into(),
+            inventory: super::options::InventoryArgs { paths: vec![login.display_name()?.into()] },
             limit: Some(host.to_owned()),
-            forks: 20,
             yes: true,
             verbose: u8::from(self.print_command),
             ..RunArgs::default()

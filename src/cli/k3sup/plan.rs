@@ -21,7 +21,7 @@ Example:
 
 hosts.json is a list such as [{\"hostname\": \"node-1\", \"ip\": \"192.168.0.101\"}]. The script
 writes inventory.yaml and runs `k3sup-rs up` with it; after that, you only need the inventory.")]
-pub struct Args {
+pub(crate) struct Args {
     /// JSON files that list the machines
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
@@ -71,7 +71,7 @@ pub struct Args {
 }
 
 /// Prints the script.
-pub fn run(args: &Args) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let mut machines = Vec::new();
     for path in &args.files {
         machines.extend(machines::read(path)?);

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use k3sup_rs_core::duration;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::Silent;
+use k3sup_rs_ops::ready::{ReadyRequest, wait};
 
 use crate::cli::observer::Terminal;
 use crate::cli::output;
-use crate::ops::Silent;
-use crate::ops::ready::{ReadyRequest, wait};
 
 /// Arguments of `ready`.
 #[derive(Debug, clap::Args)]
@@ -19,7 +19,7 @@ Examples:
   k3sup-rs ready --kubeconfig ./kubeconfig --attempts 100 --pause 3s
 
 kubectl is not needed.")]
-pub struct Args {
+pub(crate) struct Args {
     /// Path to the kubeconfig [default: ~/.kube/config]
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
@@ -38,7 +38,7 @@ pub struct Args {
 }
 
 /// Polls until all nodes are ready.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let Args { kubeconfig, context, attempts, pause, quiet } = args;
     let request = ReadyRequest { kubeconfig, context, attempts, pause };
     if quiet {

@@ -6,11 +6,11 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings;
+use k3sup_rs_ops::kubeconfig;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::login::{Login, quoted};
 use crate::cli::output;
-use crate::ops::kubeconfig;
 
 /// Options for saving the kubeconfig.
 #[derive(Clone, Debug, clap::Args)]

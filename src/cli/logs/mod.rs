@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_node::node::host::stop_signal;
+use k3sup_rs_ops::logs::{LINES_DEFAULT, LogEntry, LogsRequest, logs};
 use k3sup_rs_terminal::escape::printable;
 
 use super::output::{self, Format};
 use super::target::Target;
-use crate::ops::logs::{LINES_DEFAULT, LogEntry, LogsRequest, logs};
 
 /// Arguments of `logs`.
 #[derive(Debug, clap::Args)]

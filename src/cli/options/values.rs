@@ -1,6 +1,6 @@
 //! Parsers for the values of options.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use k3sup_rs_core::duration;
@@ -19,22 +19,10 @@ pub(in crate::cli) fn existing_directory() -> impl TypedValueParser<Value = Path
         .try_map(|path| if path.is_dir() { Ok(path) } else { Err("there is no such directory") })
 }
 
-/// Returns whether `value` is what users pass to `-o` when they mean a format.
-pub(in crate::cli) fn is_format_name(value: &Path) -> bool {
-    ["json", "text", "yaml"].iter().any(|name| value.as_os_str() == *name)
-}
-
-/// Returns a parser for a file that a command writes. `-o` is a former name of such options.
-pub(in crate::cli) fn output_file() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(|path| {
-        if is_format_name(&path) {
-            let name = path.display();
-            return Err(format!(
-                "the format of this file cannot be chosen; for a file named {name}, use `--file ./{name}`"
-            ));
-        }
-        Ok(path)
-    })
+/// Parses the name of a cluster.
+pub(in crate::cli) fn cluster_name(text: &str) -> Result<String, &'static str> {
+    let is_label = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    (is_label && !text.is_empty()).then(|| text.to_owned()).ok_or("not the name of a cluster")
 }
 
 #[cfg(test)]

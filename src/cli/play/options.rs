@@ -4,15 +4,15 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ops::ansible_cfg::AnsibleConfig;
 
 use super::Args;
 use crate::cli::playbook::RunArgs;
 use crate::cli::{output, prompt, vault};
-use crate::ops::ansible_cfg::AnsibleConfig;
 
 /// The other options of `ansible-playbook`.
 #[derive(Debug, Default, clap::Args)]
-pub struct AnsibleOptions {
+pub(crate) struct AnsibleOptions {
     /// Privilege escalation method, unless the inventory or playbook sets one [default: sudo]
     #[arg(long, value_name = "METHOD", value_parser = ["sudo", "doas", "su"])]
     become_method: Option<String>,
@@ -149,9 +149,8 @@ fn add_configured_vaults(RunArgs { vault, ansible, .. }: &mut RunArgs) {
 /// Applies the settings that have an option in every command that runs a playbook.
 fn fill_run_defaults(run: &mut RunArgs) {
     let config = &run.ansible.plays.config;
-    if run.occurrences.is_default("forks") && config.set_by("DEFAULT_FORKS").is_some() {
-        let forks = config.integer("DEFAULT_FORKS").and_then(|forks| forks.try_into().ok());
-        run.forks = forks.unwrap_or(run.forks);
+    if run.forks.is_none() && config.set_by("DEFAULT_FORKS").is_some() {
+        run.forks = config.integer("DEFAULT_FORKS").and_then(|forks| forks.try_into().ok());
     }
     if run.verbose == 0 {
         let verbosity = config.integer("DEFAULT_VERBOSITY").unwrap_or_default();

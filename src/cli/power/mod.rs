@@ -2,9 +2,9 @@
 
 use clap::Arg;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::power::{self, StopRequest};
 
 use super::playbook::{self, RunArgs};
-use crate::ops::power::{self, StopRequest};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -39,7 +39,7 @@ pub(super) struct StartArgs {
 /// Both commands act on the whole cluster.
 fn hide_selection(option: Arg) -> Arg {
     let selects = ["limit", "tags", "skip_tags"].contains(&option.get_id().as_str());
-    if selects { playbook::hide_refused(option) } else { option }
+    if selects { super::options::hide_refused(option) } else { option }
 }
 
 pub(super) async fn stop(args: StopArgs) -> Result<(), Failure> {

@@ -2,21 +2,19 @@
 
 use std::path::PathBuf;
 
-use clap::ValueEnum as _;
 use k3sup_rs_backup::Selector;
-use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::snapshots::bundle::BundleCryptoKey;
+use k3sup_rs_ops::Context;
+use k3sup_rs_ops::snapshot::{KeySource, SnapshotAccess};
 
-use crate::cli::options::is_format_name;
+use crate::cli::options::ReviewArgs;
 use crate::cli::output::Format;
 use crate::cli::target::Target;
-use crate::ops::Context;
-use crate::ops::snapshot::{KeySource, SnapshotAccess};
 
 /// Options shared by all `snapshot` subcommands.
 #[derive(Debug, clap::Args)]
-pub struct SnapshotCommonArgs {
+pub(crate) struct SnapshotCommonArgs {
     #[command(flatten)]
     pub(super) target: Target,
     /// Output format
@@ -26,7 +24,7 @@ pub struct SnapshotCommonArgs {
 
 /// Lock options of the subcommands that make changes.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct SnapshotLockArgs {
+pub(crate) struct SnapshotLockArgs {
     /// Take the cluster lock even if another operator holds it
     #[arg(long)]
     pub(super) break_lock: bool,
@@ -39,7 +37,7 @@ Examples:
   k3sup-rs snapshot save -i inventory.yaml
   k3sup-rs snapshot save -i inventory.yaml --name before-upgrade --on server2
   k3sup-rs snapshot save -i inventory.yaml --all   one snapshot on each server")]
-pub struct Save {
+pub(crate) struct Save {
     #[command(flatten)]
     pub(super) common: SnapshotCommonArgs,
     /// Name prefix; the server name and a timestamp are appended
@@ -67,7 +65,7 @@ Examples:
 
 VERIFIED shows how long ago the file last passed a full integrity check, or NO if it has not been
 checked.")]
-pub struct Ls {
+pub(crate) struct Ls {
     #[command(flatten)]
     pub(super) common: SnapshotCommonArgs,
 }
@@ -83,7 +81,7 @@ Examples:
 
 Servers verify their own files. Snapshots in S3 are downloaded and verified on this machine. Exits
 with 1 if a snapshot is damaged, or if a bundle's token does not open its snapshot.")]
-pub struct Verify {
+pub(crate) struct Verify {
     /// Snapshot names, `latest`, or local snapshot or bundle files [default: the newest in each location]
     pub(super) names: Vec<String>,
     /// Verify all snapshots
@@ -102,7 +100,7 @@ Examples:
   k3sup-rs snapshot rm on-demand-server1-1755900000 -i inventory.yaml
   k3sup-rs snapshot rm on-demand-server1-1755900000 -i inventory.yaml --from s3 --yes
   k3sup-rs snapshot rm on-demand-server1-1755900000 -i inventory.yaml --check")]
-pub struct Rm {
+pub(crate) struct Rm {
     /// Snapshot names
     #[arg(required = true)]
     pub(super) names: Vec<String>,
@@ -120,8 +118,7 @@ Examples:
 
 Retention is counted separately for each server, on disk and in S3, so one server's snapshots never
 displace another's.")]
-#[command(arg = crate::cli::playbook::accept_inventory())]
-pub struct Prune {
+pub(crate) struct Prune {
     /// Number of snapshots to keep per server [default: the inventory's retention, otherwise 5]
     #[arg(long, value_name = "COUNT")]
     pub(super) keep: Option<usize>,
@@ -130,6 +127,8 @@ pub struct Prune {
     pub(super) name: Option<String>,
     #[command(flatten)]
     pub(super) removal: SnapshotRemovalArgs,
+    #[command(flatten)]
+    pub(super) review: ReviewArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -160,18 +159,14 @@ Examples:
 A bundle contains the snapshot, metadata about the snapshot and its cluster, and the token. A
 snapshot cannot be restored without the token, and anyone with both controls the cluster, so bundles
 are always encrypted.")]
-#[command(mut_arg("output", |option| option.short(None::<char>)))]
-pub struct Fetch {
+pub(crate) struct Fetch {
     /// Name of the snapshot, or `latest`
     pub(super) name: String,
     #[command(flatten)]
     pub(super) common: SnapshotCommonArgs,
     /// File to create
-    #[arg(long, value_name = "FILE", required_unless_present = "format_or_file")]
-    file: Option<PathBuf>,
-    /// The output format, or else the former name of `--file`
-    #[arg(short = 'o', hide = true)]
-    format_or_file: Vec<PathBuf>,
+    #[arg(long, value_name = "FILE")]
+    pub(super) file: PathBuf,
     /// Fetch from this server, or from `s3`
     #[arg(long, value_name = "PLACE")]
     pub(super) from: Option<String>,
@@ -202,7 +197,7 @@ Examples:
   k3sup-rs snapshot push plain.snap -i inventory.yaml --as on-demand-server1-1755900000
 
 The bundle's token is kept on this machine, where `restore` finds it.")]
-pub struct Push {
+pub(crate) struct Push {
     /// Bundle or snapshot file
     pub(super) file: PathBuf,
     #[command(flatten)]
@@ -224,7 +219,7 @@ pub struct Push {
 
 /// Options for finding a snapshot and decrypting its Secrets.
 #[derive(Debug, Default, clap::Args)]
-pub struct SnapshotAccessArgs {
+pub(crate) struct SnapshotAccessArgs {
     /// Take the snapshot from this server, or from `s3`
     #[arg(long, value_name = "PLACE")]
     from: Option<String>,
@@ -256,7 +251,7 @@ Examples:
   k3sup-rs snapshot show ./snapshot.db -n shop all         list a namespace; needs no inventory
   k3sup-rs snapshot show latest -n shop deployment/web     one object as YAML
   k3sup-rs snapshot show latest -n shop secret/db --show-secrets")]
-pub struct Show {
+pub(crate) struct Show {
     /// Name of a snapshot, a local snapshot or bundle file, `s3://BUCKET/FOLDER/NAME`, or `latest`
     pub(super) snapshot: String,
     /// List the objects of a kind or of `all` kinds, or print one object
@@ -279,7 +274,7 @@ Examples:
   k3sup-rs snapshot diff latest                      what has changed since the newest snapshot
   k3sup-rs snapshot diff latest -n shop --fields     with the fields that differ
   k3sup-rs snapshot diff monday.db tuesday.db        two files; needs no inventory")]
-pub struct Diff {
+pub(crate) struct Diff {
     /// Name of a snapshot, a local snapshot or bundle file, `s3://BUCKET/FOLDER/NAME`, or `latest`
     #[arg(value_name = "A")]
     pub(super) before: String,
@@ -316,7 +311,7 @@ Examples:
 
 The copy runs on this machine's loopback address, without controllers, and the cluster is not
 changed. Exits with 0 only if the token opens the snapshot and its objects can be read.")]
-pub struct Rehearse {
+pub(crate) struct Rehearse {
     /// Name of a snapshot, a local snapshot or bundle file, `s3://BUCKET/FOLDER/NAME`, or `latest`
     #[arg(default_value = "latest")]
     pub(super) snapshot: String,
@@ -340,33 +335,14 @@ pub struct Rehearse {
     pub(super) content: SnapshotContentArgs,
 }
 
-impl Fetch {
-    /// Returns the file to create, and applies a format that `-o` names.
-    pub(super) fn resolve_file(&mut self) -> Result<PathBuf, Failure> {
-        let invalid = |message: &str| Failure::new(ExitCode::BadInput, message);
-        let (formats, mut files): (Vec<_>, Vec<_>) =
-            self.format_or_file.iter().cloned().partition(|it| is_format_name(it));
-        if let Some(name) = formats.last() {
-            self.common.output = Format::from_str(&name.to_string_lossy(), false)
-                .map_err(|_| invalid("the output format must be `text` or `json`"))?;
-        }
-        files.extend(self.file.clone());
-        match files.as_slice() {
-            [file] => Ok(file.clone()),
-            [] => Err(invalid("no file to create was given").hint("name it with --file")),
-            _ => Err(invalid("several files to create were given").hint("name one with --file")),
-        }
-    }
-}
-
 impl SnapshotAccessArgs {
     pub(in crate::cli) fn with_key(self, key: BundleKey) -> SnapshotAccess {
-        let mut access = SnapshotAccess::default();
-        access.key = key.source();
-        access.from = self.from;
-        access.token_file = self.token_file;
-        access.encryption_config = self.encryption_config;
-        access
+        SnapshotAccess {
+            key: key.source(),
+            from: self.from,
+            token_file: self.token_file,
+            encryption_config: self.encryption_config,
+        }
     }
 }
 
@@ -378,7 +354,7 @@ impl SnapshotContentArgs {
 
 /// The key that decrypts a bundle. Without one, the user is prompted for the passphrase.
 #[derive(Debug, Default, clap::Args)]
-pub struct BundleKey {
+pub(crate) struct BundleKey {
     /// File containing the age identity that decrypts a bundle
     #[arg(long, value_name = "FILE")]
     pub(super) identity: Option<PathBuf>,

@@ -4,15 +4,15 @@ use k3sup_rs_backup::StoredObject;
 use k3sup_rs_backup::diff::{Change, DiffOptions, FieldChange};
 use k3sup_rs_backup::summary::{Summary, Usage};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_ops::snapshot::{
+    self, DiffRequest, ShowRequest, SnapshotContent, SnapshotDiff, SnapshotOrigin,
+};
 use k3sup_rs_terminal::escape::printable;
 use serde::Serialize;
 use serde_json::Value as Json;
 
 use super::args;
 use crate::cli::output::{self, Format, bytes, render, table};
-use crate::ops::snapshot::{
-    self, DiffRequest, ShowRequest, SnapshotContent, SnapshotDiff, SnapshotOrigin,
-};
 
 /// The JSON document of `snapshot show`.
 #[derive(Serialize)]

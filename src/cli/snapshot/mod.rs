@@ -6,18 +6,15 @@ pub(super) mod namespace;
 mod rehearse;
 mod show;
 
-pub use args::{BundleKey, SnapshotAccessArgs, SnapshotCommonArgs, SnapshotLockArgs};
+pub(crate) use args::{BundleKey, SnapshotAccessArgs};
 use k3sup_rs_core::error::{ExitCode, Failure};
-pub(super) use show::event as show_event;
-
-#[doc(hidden)]
-pub use crate::compat::cli_snapshot::*;
-use crate::ops::snapshot::{
+use k3sup_rs_ops::snapshot::{
     self, FetchRequest, PruneRequest, PushRequest, SaveOutcome, SaveRequest, SaveTarget,
     VerifySelection,
 };
-#[doc(hidden)]
-pub use crate::ops::snapshot::{SnapshotSettings, settings};
+pub(super) use show::event as show_event;
+
+use super::options::SharedOptions as _;
 
 /// Subcommands of `snapshot`.
 #[derive(Debug, clap::Subcommand)]
@@ -35,7 +32,7 @@ Examples:
   k3sup-rs snapshot prune --keep 5 -i inventory.yaml
 
 To restore a snapshot, run `k3sup-rs restore latest`. `snapshot restore` is the same command.")]
-pub enum Command {
+pub(crate) enum Command {
     /// Take a snapshot now
     Save(args::Save),
     /// List the snapshots on all servers and in S3
@@ -57,11 +54,15 @@ pub enum Command {
     Diff(args::Diff),
     /// Prove that a snapshot restores, without touching the cluster
     Rehearse(args::Rehearse),
+    /// The same as `k3sup-rs restore`
+    #[command(hide = true)]
+    Restore(Box<super::restore::Args>),
 }
 
 /// Runs a snapshot command.
-pub async fn run(command: Command) -> Result<(), Failure> {
+pub(crate) async fn run(command: Command) -> Result<(), Failure> {
     match command {
+        Command::Restore(args) => super::restore::run(*args).await,
         Command::Save(args) => save(args).await,
         Command::Ls(args) => {
             let list = snapshot::list(&args.common.context()).await?;
@@ -72,13 +73,12 @@ pub async fn run(command: Command) -> Result<(), Failure> {
             let outcome = snapshot::remove(&how.context(), &names, how.from.as_deref()).await?;
             show::removal(&outcome, how.common.output)
         }
-        Command::Prune(args::Prune { keep, name, removal: how }) => {
+        Command::Prune(args::Prune { keep, name, removal: how, review }) => {
             let request = PruneRequest { keep, name, from: how.from.clone() };
-            show::removal(&snapshot::prune(&how.context(), &request).await?, how.common.output)
+            let context = how.context().with_options(|options| review.apply(options));
+            show::removal(&snapshot::prune(&context, &request).await?, how.common.output)
         }
-        Command::Fetch(mut args) => {
-            let file = args.resolve_file()?;
-            let args::Fetch { name, common, from, key, plain, .. } = args;
+        Command::Fetch(args::Fetch { name, common, file, from, key, plain }) => {
             let request = FetchRequest { name, file, from, key: (!plain).then(|| key.source()) };
             let fetched = snapshot::fetch(&common.context(), &request).await?;
             show::fetched(&request, &fetched, common.output)
@@ -131,8 +131,7 @@ async fn verify(args: args::Verify) -> Result<(), Failure> {
     } else {
         VerifySelection::Named(args.names)
     };
-    let list =
-        snapshot::verify_with_key(&args.common.context(), &selection, &args.key.source()).await?;
+    let list = snapshot::verify(&args.common.context(), &selection, &args.key.source()).await?;
     show::list(&list, args.common.output)?;
     list.ensure_intact()?;
     list.ensure_complete()

@@ -2,17 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_backup::__private::keeps_edits;
 use k3sup_rs_backup::Selector;
-use k3sup_rs_backup::namespace::{Action, Plan, Scope};
+use k3sup_rs_backup::namespace::{Action, Plan, Scope, keeps_edits};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ops::restore::namespace::{NamespaceRequest, NamespaceRestore, prepare};
 use serde_json::json;
 
 use super::contents::print;
 use super::{BundleKey, SnapshotAccessArgs};
 use crate::cli::output::{self, Format};
 use crate::cli::playbook::RunArgs;
-use crate::ops::restore::namespace::{NamespaceRequest, NamespaceRestore, prepare};
 
 /// The options of `restore` that bring back objects of one namespace.
 #[derive(Debug, Default, clap::Args)]
@@ -21,7 +20,7 @@ use crate::ops::restore::namespace::{NamespaceRequest, NamespaceRestore, prepare
     .multiple(true)
     .requires("namespace")
     .conflicts_with_all(["resume", "rollback", "to", "leave_out"]))]
-pub struct NamespaceArgs {
+pub(crate) struct NamespaceArgs {
     /// Recreate only the objects of this namespace, while the cluster runs. `latest` is then the
     /// newest snapshot that has them
     #[arg(long, short, conflicts_with_all = ["resume", "rollback", "to", "leave_out"])]

@@ -4,13 +4,13 @@ use std::path::Path;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_node::node::host::StopSignals;
+use k3sup_rs_ops::snapshot::{self, Rehearsal, RehearsalReport, RehearsalRequest};
+use k3sup_rs_ops::units;
+use k3sup_rs_ops::volume::{RehearsedVolume, VolumeRehearsal, VolumeRehearsalRequest};
 use serde::Serialize;
 
 use super::args;
 use crate::cli::output::{self, Format, render, table};
-use crate::ops::snapshot::{self, Rehearsal, RehearsalReport, RehearsalRequest};
-use crate::ops::units;
-use crate::ops::volume::{RehearsedVolume, VolumeRehearsal, VolumeRehearsalRequest};
 
 #[derive(Serialize)]
 struct RehearsalOutput<'a> {

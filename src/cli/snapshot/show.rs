@@ -2,14 +2,14 @@
 //! the name of the server that has it, or `s3`.
 
 use k3sup_rs_core::error::Failure;
-use serde_json::{Value as Json, json};
-
-use crate::cli::output::{self, Format, age, bytes, render, table};
-use crate::ops::journal::now_unix_s;
-use crate::ops::snapshot::{
+use k3sup_rs_ops::journal::now_unix_s;
+use k3sup_rs_ops::snapshot::{
     FetchRequest, PushOutcome, RemoveOutcome, SnapshotEvent, SnapshotList, StoredSnapshot,
     describe_saved,
 };
+use serde_json::{Value as Json, json};
+
+use crate::cli::output::{self, Format, age, bytes, render, table};
 
 /// Prints the progress of a snapshot operation.
 pub(in crate::cli) fn event(event: &SnapshotEvent<'_>, format: Format) -> Result<(), Failure> {

@@ -5,12 +5,12 @@ use std::time::{Duration, SystemTime};
 
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_node::node::host::stop_signal;
+use k3sup_rs_ops::Context;
+use k3sup_rs_ops::journal::now_unix_s;
+use k3sup_rs_ops::status::{Monitor, Overview};
 use serde::Serialize;
 
 use crate::cli::output::{self, Format};
-use crate::ops::Context;
-use crate::ops::journal::now_unix_s;
-use crate::ops::status::{Monitor, Overview};
 use crate::report::cluster;
 use crate::report::loads::{HostLoad, loads};
 use crate::report::overview::status_json;

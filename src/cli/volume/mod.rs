@@ -1,14 +1,16 @@
 //! `k3sup-rs volume`: lists, backs up and restores the files of local volumes.
 
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_terminal::table::{render, table};
-
-use super::output::{self, Format};
-use super::target::{Target, now_unix_s};
-use crate::ops::units;
-use crate::ops::volume::{
+use k3sup_rs_ops::journal::now_unix_s;
+use k3sup_rs_ops::units;
+use k3sup_rs_ops::volume::{
     self, Backup, BackupRequest, VolumeList, VolumeReport, VolumeRestoreRequest,
 };
+use k3sup_rs_terminal::table::{render, table};
+
+use super::options::{ReviewArgs, SharedOptions as _};
+use super::output::{self, Format};
+use super::target::Target;
 
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "\
@@ -81,9 +83,8 @@ pub(super) struct BackupArgs {
     /// Do not save a snapshot
     #[arg(long)]
     no_snapshot: bool,
-    /// Use the inventory despite evidence of a mistake
-    #[arg(long)]
-    accept_inventory: bool,
+    #[command(flatten)]
+    review: ReviewArgs,
     /// Take the cluster lock even if another operator holds it
     #[arg(long)]
     break_lock: bool,
@@ -146,8 +147,8 @@ pub(super) async fn run(command: Command) -> Result<(), Failure> {
 async fn backup(args: BackupArgs) -> Result<(), Failure> {
     let ClaimArgs { claims, target, output } = args.selection;
     let mut context = target.context(output);
-    (context.options.accept_inventory, context.options.break_lock) =
-        (args.accept_inventory, args.break_lock);
+    args.review.apply(&mut context.options);
+    context.options.break_lock = args.break_lock;
     let mut request = BackupRequest::default();
     (request.claims, request.force, request.saves_snapshot) =
         (claims, args.force, !args.no_snapshot);

@@ -8,13 +8,13 @@ use std::time::{Duration, UNIX_EPOCH};
 use html::{escaped, table};
 use k3sup_rs_cluster::view::{CertificateView, ClusterView};
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
+use k3sup_rs_ops::status::Overview;
+use k3sup_rs_ops::units::{age, bytes};
 use k3sup_rs_runner::history::{RunRecord, RunStatus};
 use serde::Deserialize;
 
 use super::checks::count;
 use super::cluster::api_servers;
-use crate::ops::status::Overview;
-use crate::ops::units::{age, bytes};
 
 /// Certificates that expire in fewer days than this are highlighted.
 const CERTIFICATE_WARN_DAYS: u64 = 30;
@@ -26,62 +26,58 @@ const STYLE: &str = include_str!("style.css");
 
 /// The data shown in the report.
 #[derive(Debug, Default)]
-pub struct Page {
+pub(crate) struct Page {
     /// The cluster's name.
-    pub cluster: String,
+    pub(crate) cluster: String,
     /// The time of collection, in Unix seconds.
-    pub at_unix_s: u64,
+    pub(crate) at_unix_s: u64,
     /// The cluster as a server sees it.
-    pub view: ClusterView,
+    pub(crate) view: ClusterView,
     /// Load balancers: name and address.
-    pub balancers: Vec<(String, String)>,
+    pub(crate) balancers: Vec<(String, String)>,
     /// Certificates by host.
-    pub certificates: Vec<(String, CertificateView)>,
+    pub(crate) certificates: Vec<(String, CertificateView)>,
     /// The hosts that did not respond, with the reasons.
-    pub silent: Vec<(String, String)>,
+    pub(crate) silent: Vec<(String, String)>,
     /// The most recent runs, newest first.
-    pub runs: Vec<RunRecord>,
+    pub(crate) runs: Vec<RunRecord>,
     /// The last failure drill.
-    pub drill: Option<Drill>,
+    pub(crate) drill: Option<Drill>,
 }
 
 /// The stored results of a failure drill.
 #[derive(Debug, Default, Deserialize)]
-pub struct Drill {
+pub(crate) struct Drill {
     /// The end time, in Unix seconds.
-    pub at_unix_s: u64,
+    pub(crate) at_unix_s: u64,
     /// The failures in their order.
-    pub failures: Vec<Outage>,
+    pub(crate) failures: Vec<Outage>,
     /// The number of acknowledged writes.
     #[serde(default)]
-    pub acknowledged: u64,
+    pub(crate) acknowledged: u64,
     /// Keys of acknowledged writes that were lost.
     #[serde(default)]
-    pub lost: Vec<String>,
+    pub(crate) lost: Vec<String>,
 }
 
 /// One failure injected by the drill.
 #[derive(Debug, Default, Deserialize)]
-pub struct Outage {
+#[expect(clippy::struct_field_names, reason = "they are the keys of the stored drill")]
+pub(crate) struct Outage {
     /// The kind of failure, such as `killed`.
-    pub failure: String,
+    pub(crate) failure: String,
     /// The affected hosts.
-    pub hosts: Vec<String>,
+    pub(crate) hosts: Vec<String>,
     /// Whether an affected host was the leader.
     #[serde(default)]
-    pub led: bool,
+    pub(crate) led: bool,
     /// The longest time without an acknowledged write.
-    pub outage_ms: Option<u64>,
+    pub(crate) outage_ms: Option<u64>,
 }
 
 impl Page {
-    /// Renders the report as HTML.
-    pub fn html(&self) -> String {
-        self.html_with(&Overview::default())
-    }
-
-    /// Like [`Self::html`], with the API servers and the problems of `overview`.
-    pub(crate) fn html_with(&self, overview: &Overview) -> String {
+    /// Renders the report as HTML, with the API servers and the problems of `overview`.
+    pub(crate) fn html(&self, overview: &Overview) -> String {
         let name = escaped(&self.cluster);
         let parts = [
             self.head(overview),

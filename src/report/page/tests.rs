@@ -69,7 +69,7 @@ fn page() -> Page {
 
 #[test]
 fn report_shows_state_and_problems() {
-    let html = page().html();
+    let html = page().html(&Overview::default());
     for part in [
         "<title>&lt;b&gt;prod&lt;/b&gt;</title>",
         "survives the loss of 1 server",
@@ -93,7 +93,7 @@ fn report_shows_state_and_problems() {
 
 #[test]
 fn an_empty_cluster_has_a_page_too() {
-    let html = Page { cluster: "x".into(), ..Page::default() }.html();
+    let html = Page { cluster: "x".into(), ..Page::default() }.html(&Overview::default());
     assert!(html.contains("quorum lost") && html.contains("None yet"), "{html}");
 }
 
@@ -110,6 +110,6 @@ fn host_data_is_escaped_and_cannot_panic() {
         certificate.not_after_unix_s = 1 << 40;
     }
     page.runs[0].message = Some(markup());
-    let html = page.html();
+    let html = page.html(&Overview::default());
     assert!(!html.contains("<script") && html.contains("<td>?</td>"), "{html}");
 }

@@ -5,9 +5,9 @@ use std::assert_matches;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use k3sup_rs::host::protocol::{Change, CommandSpec, Read, ReadResult};
-use k3sup_rs::remote::hostkey::HostKeyMode;
-use k3sup_rs::remote::{ConnectOptions, RemoteError, SshTarget};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Read, ReadResult};
+use k3sup_rs_ssh::hostkey::HostKeyMode;
+use k3sup_rs_ssh::{ConnectOptions, RemoteError, SshTarget};
 use russh::keys::Algorithm;
 
 use crate::support::sshd::{Sshd, key, options, public, reach, status};

@@ -6,8 +6,8 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use k3sup_rs::remote::hostkey::HostKeyMode;
-use k3sup_rs::remote::{RemoteError, SshTarget};
+use k3sup_rs_ssh::hostkey::HostKeyMode;
+use k3sup_rs_ssh::{RemoteError, SshTarget};
 use russh::keys::Algorithm;
 
 use crate::support::prerequisites;

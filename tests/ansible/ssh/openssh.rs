@@ -7,10 +7,10 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use k3sup_rs::host::protocol::{CommandSpec, Read, ReadResult};
-use k3sup_rs::remote::hostkey::{HostKeyMode, HostKeys};
-use k3sup_rs::remote::ssh::keys::KeyRing;
-use k3sup_rs::remote::{
+use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
+use k3sup_rs_ssh::hostkey::{HostKeyMode, HostKeys};
+use k3sup_rs_ssh::ssh::keys::KeyRing;
+use k3sup_rs_ssh::{
     ConnectOptions, Connection, Executor, RemoteError, Session, SshTarget, Target, connect,
 };
 use russh::keys::{Algorithm, EcdsaCurve, PrivateKey};

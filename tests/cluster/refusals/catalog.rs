@@ -278,7 +278,7 @@ pub(super) const CHOICES: &[Refusal] = &[
             let path = || snapshot_path(lab, "taken-server1-1700000000");
             fs::write(path(), damaged(path())).unwrap();
         },
-        command: "snapshot fetch taken-server1-1700000000 -o copy.snap --plain",
+        command: "snapshot fetch taken-server1-1700000000 --file copy.snap --plain",
         message: "taken-server1-1700000000 from server1",
         choice: "choose another snapshot",
         by_hand: Some(|_, command| *command = command.replace("taken-", "free-")),
@@ -290,7 +290,7 @@ pub(super) const CHOICES: &[Refusal] = &[
             fs::remove_dir_all(lab.bundle()).unwrap();
             fs::write(lab.dir.path().join("key"), "passphrase").unwrap();
         },
-        command: "snapshot fetch free-server1-1700000000 -o bundle.age --passphrase-file key",
+        command: "snapshot fetch free-server1-1700000000 --file bundle.age --passphrase-file key",
         message: "no bundle was written",
         choice: "take a new snapshot",
         by_hand: Some(|_, command| *command = command.replace("free-server1-1700000000", "latest")),

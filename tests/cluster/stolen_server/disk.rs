@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use k3sup_rs::pki::inspect::CertificateInfo;
-use k3sup_rs::pki::{Authority, CertificatePurpose, KeyPairPem, LeafSpec, Token, tls};
+use k3sup_rs_core::pki::inspect::CertificateInfo;
+use k3sup_rs_core::pki::{Authority, CertificatePurpose, KeyPairPem, LeafSpec, Token, tls};
 use serde_json::Value as Json;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier as _;

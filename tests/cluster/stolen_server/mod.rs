@@ -5,7 +5,7 @@ mod disk;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Output;
 
-use k3sup_rs::pki::tls;
+use k3sup_rs_core::pki::tls;
 use serde_json::Value as Json;
 
 use self::disk::Credential;

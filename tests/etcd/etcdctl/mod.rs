@@ -6,7 +6,7 @@ mod transcript;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use k3sup_rs::cluster::snapshots::SnapshotFormat;
+use k3sup_rs_cluster::snapshots::SnapshotFormat;
 use serde_json::Value;
 
 use crate::support;
@@ -373,7 +373,7 @@ fn snapshots_are_saved(lab: &Lab, program: &std::path::Path) {
     let saved = one.ok(&["snapshot", "save", path.to_str().unwrap()]);
     assert!(saved.contains("Snapshot saved at"), "{saved}");
     // The file is an etcd database with its hash. The `migration` tests have etcd itself read one.
-    let view = k3sup_rs::node::snapshots::inspect::inspect(&path).unwrap();
+    let view = k3sup_rs_node::node::snapshots::inspect::inspect(&path).unwrap();
     assert_eq!((view.format, view.unhashed, view.problem), (SnapshotFormat::Etcd, false, None));
     assert!(view.revision > 1 && view.keys.is_some_and(|keys| keys > 0) && view.bytes % 512 == 32);
     std::fs::remove_file(&path).unwrap();

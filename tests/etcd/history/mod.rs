@@ -9,8 +9,8 @@ use std::assert_matches;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use k3sup_rs::rpc::client::{Client, TlsFiles, connect};
-use k3sup_rs::rpc::pb::etcdserverpb as pb;
+use k3sup_rs_store::rpc::client::{Client, TlsFiles, connect};
+use k3sup_rs_store::rpc::pb::etcdserverpb as pb;
 use random::{Answer, Op, Random, ask, events};
 
 use crate::support::etcd::{Etcd, SLOW_ELECTIONS};

@@ -1,8 +1,8 @@
 //! Generates random requests, and normalizes responses so that two stores can be compared.
 
 use futures::{StreamExt, stream};
-use k3sup_rs::rpc::client::Client;
-use k3sup_rs::rpc::pb::{etcdserverpb as pb, mvccpb};
+use k3sup_rs_store::rpc::client::Client;
+use k3sup_rs_store::rpc::pb::{etcdserverpb as pb, mvccpb};
 use pb::request_op::Request as Inner;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 
-use k3sup_rs::node::snapshots::inspect::inspect;
+use k3sup_rs_node::node::snapshots::inspect::inspect;
 
 use crate::support;
 use crate::support::etcd::{COMMAND_TIMEOUT, Etcd, Etcdctl, etcd_program, text};

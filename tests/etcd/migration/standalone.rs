@@ -5,7 +5,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use k3sup_rs::node::database::bump_revision;
+use k3sup_rs_node::node::database::bump_revision;
 
 use super::{COMPACTED, content, ctl, fill, tools, utl, works};
 use crate::support::etcd::{Etcd, Etcdctl, text};

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
 use std::time::{Duration, Instant};
 
-use k3sup_rs::rpc::client::{Client, connect};
-use k3sup_rs::rpc::pb::etcdserverpb as pb;
+use k3sup_rs_store::rpc::client::{Client, connect};
+use k3sup_rs_store::rpc::pb::etcdserverpb as pb;
 use pb::request_op::Request as Wish;
 use pb::response_op::Response as Answer;
 use tokio::time::timeout;

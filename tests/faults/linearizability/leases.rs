@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
-use k3sup_rs::rpc::client::{Client, connect};
-use k3sup_rs::rpc::pb::etcdserverpb as pb;
+use k3sup_rs_store::rpc::client::{Client, connect};
+use k3sup_rs_store::rpc::pb::etcdserverpb as pb;
 
 use super::clients::{get, heard, put};
 use crate::support::seed::Random;

@@ -18,8 +18,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
 use std::time::{Duration, Instant};
 
 use disk::Disk;
-use k3sup_rs::rpc::client::connect;
-use k3sup_rs::rpc::pb::etcdserverpb as pb;
+use k3sup_rs_store::rpc::client::connect;
+use k3sup_rs_store::rpc::pb::etcdserverpb as pb;
 use links::PeerLinks;
 use rustix::process::{Pid, Signal, kill_process};
 

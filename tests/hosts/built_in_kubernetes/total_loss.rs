@@ -18,7 +18,8 @@ pub fn a_bundle_alone_restores_the_cluster(cluster: &mut Cluster) {
         ["backup.age", "passphrase"].map(|name| cluster.file(name).display().to_string());
     std::fs::write(&passphrase, "correct horse").unwrap();
     cluster.ok("snapshot", &["save"]);
-    cluster.ok("snapshot", &["fetch", "latest", "-o", &bundle, "--passphrase-file", &passphrase]);
+    cluster
+        .ok("snapshot", &["fetch", "latest", "--file", &bundle, "--passphrase-file", &passphrase]);
 
     forget_state(cluster);
     wipe_servers(cluster);

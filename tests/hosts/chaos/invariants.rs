@@ -115,7 +115,7 @@ impl Testbed {
         let output = self.ok(&format!("snapshot save --name {prefix}"));
         let mut words = output.split(|c: char| !c.is_alphanumeric() && c != '-');
         let name = words.find(|word| word.starts_with(&prefix)).expect("the snapshot's name");
-        self.ok(&format!("snapshot fetch {name} -o {prefix}.age --recipient {RECIPIENT}"));
+        self.ok(&format!("snapshot fetch {name} --file {prefix}.age --recipient {RECIPIENT}"));
 
         let file = self.directory.join(format!("{prefix}.age"));
         let empty = tempfile::tempdir().unwrap();

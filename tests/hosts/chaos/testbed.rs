@@ -5,9 +5,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use k3sup_rs::rpc::client::TlsFiles;
 use k3sup_rs_core::yaml;
 use k3sup_rs_k3s::host::store_tls_files;
+use k3sup_rs_store::rpc::client::TlsFiles;
 use serde_json::Value as Json;
 
 use super::control_node::{ControlNode, Outcome};

@@ -28,7 +28,7 @@ mod range;
 mod resolve;
 mod roles;
 pub(crate) mod secret_texts;
-pub(crate) mod sops;
+pub mod sops;
 mod source;
 mod ssh_args;
 mod tree;
@@ -38,13 +38,16 @@ pub use connection::{
     Become, BecomeMethod, Connection, Container, HostKeys, KNOWN as CONNECTION_VARIABLES, Ssh,
     resolve_connection,
 };
+pub use edit::has_extra;
 pub use extra::{ExtraVars, is_secret_name, secret_variable, variable};
+pub use k3s_ansible::{GIVEN_NODE_NAME, can_name_node, has_two_names, is_named_by_hostname};
 pub use load::{InventoryRequest, vars_text};
 pub use mentions::HostMention;
 pub use model::{Host, Inventory};
 pub use origin::{InventoryAdditions, InventoryOrigin};
 pub use pattern::{PatternError, select, select_among};
 pub use resolve::ValidationLevel;
+pub use secret_texts::secret_texts;
 pub use source::{InventoryDocument, InventorySources, VarsFiles};
 
 #[cfg(test)]

@@ -23,12 +23,13 @@ mod types;
 mod wait_condition;
 mod warnings;
 
+pub use cluster::kube_maintenance::drain_timeout_ms;
 pub use cluster::labels::plan;
 pub use cluster::needs_full_program;
 pub use control::async_status::in_background;
 pub use control::command::split_script_line;
 pub use control::python::external_module;
-pub use diff::{Diff, DiffSide};
+pub use diff::{Diff, DiffSide, FORMER_VALUES};
 pub use facts::facts;
 pub(crate) use system::reboot::is_reboot;
 pub use types::{

@@ -177,7 +177,7 @@ fn the_diff_of_a_private_file_shows_only_what_the_task_supplies() {
 fn a_package_that_another_provides_is_neither_installed_nor_removed() {
     for state in ["present", "absent"] {
         let plan = plan_with("package", &input(json!({ "name": ["awk"], "state": state })), |_| {
-            let installed = vec![k3sup_rs_cluster::__private::provided_package("awk")];
+            let installed = vec![k3sup_rs_cluster::protocol::provided_package("awk")];
             ReadResult::Packages(PackageFacts { manager: Some("apt".into()), installed })
         });
         assert!(plan.unwrap().changes.is_empty(), "{state}");

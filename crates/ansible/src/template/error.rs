@@ -37,7 +37,7 @@ impl TemplateError {
     }
 }
 
-/// A [`TemplateError`] with its cause as data, which the released type has no field for.
+/// A [`TemplateError`] with its cause as data, on which only the evaluation of a template acts.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct RenderError {

@@ -40,7 +40,6 @@ pub struct UrlLookupRequest {
 
 /// The options of the `url` lookup that determine how its request is sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct UrlTransport {
     /// Whether to ignore the proxy that the environment names.
     pub bypass_proxy: bool,
@@ -79,7 +78,6 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
     }
 
     /// Treats `plain`, which another program has decrypted, like a result of [`Self::open_vault`].
-    #[doc(hidden)]
     fn add_plaintext(&self, encrypted: &str, plain: &Secret) {
         let _ = (encrypted, plain);
     }
@@ -113,7 +111,6 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
     }
 
     /// Returns the trace in which templates note what they read.
-    #[doc(hidden)]
     fn trace(&self) -> Option<&super::InputTrace> {
         None
     }

@@ -15,7 +15,6 @@
 
 mod condition;
 pub(crate) mod decrypted;
-#[doc(hidden)]
 pub mod detection;
 mod encoding;
 mod engine;
@@ -49,6 +48,7 @@ mod trust;
 mod vars;
 mod version;
 
+pub use decrypted::file_error;
 pub use encoding::Encoding;
 pub use engine::{Engine, EvaluatedValue, OMIT, RenderedText, is_safe_name};
 pub(crate) use error::UndefinedValue;
@@ -62,7 +62,6 @@ pub use lookups::lookup_options;
 pub(crate) use python::python_text;
 pub use python::{json_text, plain_text};
 pub use references::Reference;
-#[doc(hidden)]
 pub use trace::InputTrace;
 pub(crate) use trace::LookupOutcome;
 pub use trust::{Trust, tagged_unsafe, unsafe_content, with_templates_disabled};

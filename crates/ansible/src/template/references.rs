@@ -12,7 +12,6 @@ use super::trust::unsafe_content;
 
 /// Something that a template may read. Text, comments and the template's local names are not.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Reference {
     /// A variable's name, and its attribute if only that is read.
     Variable(String, Option<String>),

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_cluster::protocol::ApiError;
-use k3sup_rs_kube::__private::{pod_spec, required_objects};
 use k3sup_rs_kube::discovery::{Discovery, ObjectName, version_path};
+use k3sup_rs_kube::maintenance::required_objects;
+use k3sup_rs_kube::manifests::pod_spec;
 use k3sup_rs_kube::{Client, escape};
 use serde_json::Value as Json;
 

@@ -25,7 +25,7 @@ mod volumes;
 
 pub use apply::{apply, finish, missing_volume};
 pub use live::{LiveState, observe};
-pub use plan::{Action, Plan, Step, plan};
+pub use plan::{Action, Plan, Step, keeps_edits, plan};
 pub use selection::{LeftOut, Selection, select};
 
 use crate::Selector;

@@ -76,7 +76,6 @@ impl Selection {
     }
 
     /// Returns the claims that had a volume, each with that volume.
-    #[doc(hidden)]
     pub fn bound_claims(&self) -> impl Iterator<Item = (&Json, &Json)> {
         let claims = self.candidates.iter().filter(|it| it.source.kind.is("PersistentVolumeClaim"));
         claims.filter_map(|it| {
@@ -89,7 +88,6 @@ impl Selection {
 
     /// Declares that the caller provides the files of the local volume `name`. Its claim gets it back, with
     /// `suffix` added to its name and its path.
-    #[doc(hidden)]
     pub fn fill_volume(&mut self, name: &str, suffix: &str) {
         let Some(mut volume) = self.volumes.remove(name) else { return };
         let claims =

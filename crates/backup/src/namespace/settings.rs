@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_core::__private::Remedy;
-use k3sup_rs_kube::__private::{pod_spec, required_objects};
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_kube::maintenance::required_objects;
+use k3sup_rs_kube::manifests::pod_spec;
 
 use super::plan::{Action, Step};
 use super::{LiveState, Scope};

@@ -6,7 +6,7 @@ mod tests;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::quorum::quorum;
 use k3sup_rs_core::yaml;
@@ -16,7 +16,6 @@ use crate::view::ClusterView;
 
 /// What a reachable host and the inventory say about the host's node.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct NodeAddresses {
     /// The name in the inventory.
     pub host: String,
@@ -40,7 +39,6 @@ pub struct NodeAddresses {
 
 /// The name and address in a node's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct InstalledNode {
     /// The path of the configuration file.
     pub file: String,
@@ -78,7 +76,6 @@ pub fn address_of_url(url: &str) -> Option<IpAddr> {
 
 /// The cluster to which the nodes belong.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct ClusterAddresses<'a> {
     /// No longer used.
     pub names: &'a [String],
@@ -92,7 +89,6 @@ pub struct ClusterAddresses<'a> {
 
 /// A node that gets another address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AddressChange {
     /// The name in the inventory.
     pub host: String,
@@ -114,7 +110,6 @@ impl fmt::Display for AddressChange {
 
 /// The kind of an [`Obstacle`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ObstacleKind {
     /// No longer reported: the comparison of identities finds a machine with another node.
     OtherNode,
@@ -130,7 +125,6 @@ pub enum ObstacleKind {
 
 /// A reason not to change a host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Obstacle {
     /// The kind.
     pub kind: ObstacleKind,
@@ -152,7 +146,6 @@ pub fn refuse(obstacles: &[&Obstacle]) -> Result<(), Failure> {
 
 /// The differences between the inventory's addresses and the cluster's.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AddressPlan {
     /// The nodes that get another address.
     pub changes: Vec<AddressChange>,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::quorum::quorum;
 
 use super::{Action, BootstrapPlan, Observation, Step};

@@ -16,7 +16,7 @@ mod tests;
 
 pub use external::decide_external;
 use serde::{Deserialize, Serialize};
-pub use split::decide;
+pub use split::{decide, decide_keeping_sqlite};
 
 use super::safety::SafetyFinding;
 use super::view::{ClusterView, DiskView};

@@ -2,7 +2,7 @@
 //! node's data. A `forceable` failure can be overridden with `--force`. On a simulated lab host, a
 //! slow disk is only a warning.
 
-use k3sup_rs_core::__private::local_mounts::DeclaredMount;
+use k3sup_rs_core::fs::local_mounts::DeclaredMount;
 
 use super::cluster_facts::{HostObservation, SpaceObservation};
 use super::finding::{Check, Finding};

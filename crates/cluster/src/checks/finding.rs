@@ -1,6 +1,6 @@
 //! The results of checks.
 
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde::{Serialize, Serializer};
 

@@ -12,7 +12,6 @@ pub type Inspections = BTreeMap<String, HostInspection>;
 
 /// What is installed on one host. A value that was not read is `None` or empty.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct HostInspection {
     /// Whether the node runs pods.
     pub has_kubelet: bool,
@@ -29,7 +28,6 @@ pub struct HostInspection {
     /// The drop-ins of the unit and of the configuration that `up` neither writes nor removes.
     pub foreign_drop_ins: Vec<String>,
     /// The drop-in of the unit because of which the node's pods end whenever its service stops.
-    #[doc(hidden)]
     pub pod_killing_drop_in: Option<String>,
     /// A description of each setting of the inventory that such a drop-in replaces.
     pub overrides: Vec<String>,
@@ -48,43 +46,31 @@ pub struct HostInspection {
     /// A declared mount point that would hold the node's data, but is not mounted.
     pub missing_mount: Option<String>,
     /// The declaration of that mount point.
-    #[doc(hidden)]
-    pub missing_data_mount: Option<k3sup_rs_core::__private::local_mounts::DeclaredMount>,
+    pub missing_data_mount: Option<k3sup_rs_core::fs::local_mounts::DeclaredMount>,
     /// A declared mount point that would hold a server's snapshots, but is not mounted.
-    #[doc(hidden)]
     pub missing_snapshot_mount: Option<String>,
     /// The mount points for which the node's service has been waiting since the boot.
-    #[doc(hidden)]
     pub awaited_mounts: Vec<String>,
     /// The mount points that the node has started with, and that are no longer mounted.
-    #[doc(hidden)]
     pub lost_mounts: Vec<String>,
     /// The namespace and the name of each pod that has started before one of those disks was mounted, and its mount point.
-    #[doc(hidden)]
     pub pods_below_mounts: Vec<[String; 3]>,
     /// What the inventory needs from the operating system, and `up` cannot provide there.
-    #[doc(hidden)]
     pub unmet_prerequisites: Vec<Prerequisite>,
     /// The mount points that the next boot would require, and whose devices are absent.
-    #[doc(hidden)]
     pub absent_boot_disks: Vec<String>,
     /// The mount points that hold files of the node or its pods, and that the next boot would not mount.
-    #[doc(hidden)]
     pub mounted_by_hand: Vec<String>,
     /// The mount point of the data directory's file system.
     pub data_mount: Option<String>,
     /// The link of the node's address.
-    #[doc(hidden)]
     pub link: Option<LinkInspection>,
     /// The programs and libraries that the node still runs, although an update has replaced them.
-    #[doc(hidden)]
     pub replaced_files: Vec<String>,
     /// How often the service manager has restarted the node, and the seconds since the last time.
-    #[doc(hidden)]
     pub restarts: Option<(u32, u64)>,
     /// The interface that the node's settings name for the pod network, if the host lacks it, and those
     /// that the host has.
-    #[doc(hidden)]
     pub missing_interface: Option<(String, Vec<String>)>,
     /// A server's snapshot directory, and the bytes that are free there.
     pub snapshot_space: Option<(String, u64)>,
@@ -111,7 +97,6 @@ impl HostInspection {
 
 /// A file that keeps a node from starting. The first field is its path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum FileFault {
     /// The file does not exist.
     Missing(String, FileKind),
@@ -125,7 +110,6 @@ pub enum FileFault {
 
 /// The purpose of a node's file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum FileKind {
     /// The node's program.
     Binary,
@@ -141,7 +125,6 @@ pub enum FileKind {
 
 /// An active firewall.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct FirewallInspection {
     /// `ufw` or `firewalld`.
     pub program: String,
@@ -153,7 +136,6 @@ pub struct FirewallInspection {
 
 /// The state of a load balancer.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct BalancerInspection {
     /// `haproxy` or `nginx`.
     pub program: String,

@@ -38,17 +38,23 @@ mod text;
 pub mod virtual_ip;
 pub mod workloads;
 
+pub use acknowledgement::{ACKNOWLEDGED, acknowledge, acknowledgement_problem};
 pub use addresses::address_findings;
 pub use cluster_facts::{
     ClockOffset, ClusterFacts, HostObservation, PortObservation, ProbeObservation, SpaceObservation,
 };
 pub use diagnosis::diagnose;
+pub use disks::{check_awaited_mounts, explain_hand_mount};
 pub use finding::{Check, Finding, Severity, exit_code, refusal};
 pub use inspection::{
     BalancerInspection, FileFault, FileKind, FirewallInspection, HostInspection, Inspections,
 };
+pub use installation::is_shared_credential;
+pub use link::{LINK_SCRIPT, LinkInspection};
 pub use network::{NetworkTopology, RequiredPort};
+pub use nodes::is_bolt_error;
 pub(crate) use remedy::{Diagnostic, Remedy};
+pub use secrets::check_secrets;
 
 use crate::health::ClusterHealth;
 use crate::layout::Distribution;

@@ -5,7 +5,7 @@
 
 use std::ops::Deref;
 
-pub(crate) use k3sup_rs_core::__private::Remedy;
+pub(crate) use k3sup_rs_core::advice::Remedy;
 
 use super::cluster_facts::ClusterFacts;
 use super::finding::Finding;

@@ -32,7 +32,6 @@ const RECOMMENDED_CONTAINERD: [(Series, Series); 2] = [((1, 36), (2, 2)), ((1, 3
 
 /// What a host offers to the built-in node's kubelet.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct KubeletInspection {
     /// The release that the host runs.
     pub installed: Option<Version>,
@@ -48,7 +47,6 @@ pub struct KubeletInspection {
 
 /// A part of the operating system that the cluster needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Prerequisite {
     /// The container runtime.
     Containerd,

@@ -1,8 +1,9 @@
 //! Checks whether applications survive the loss of a node, and whether their network works.
 
+pub use with_data::check_applications_with;
+
 use super::finding::{Check, Finding};
 use super::remedy::Remedy;
-use crate::__private::NO_SANDBOX;
 use crate::protocol::kubernetes::DrainObstacle;
 use crate::protocol::maintenance::ConditionState;
 
@@ -94,7 +95,6 @@ pub fn unreadable(check: Check, reason: &str) -> Finding {
 }
 
 /// Returns the finding for a disruption budget that blocks every drain.
-#[doc(hidden)]
 pub fn blocking_budget(DrainObstacle { problem, step, .. }: &DrainObstacle) -> Finding {
     Finding::warning(
         Check::Workloads,
@@ -105,7 +105,6 @@ pub fn blocking_budget(DrainObstacle { problem, step, .. }: &DrainObstacle) -> F
 }
 
 /// Returns the finding for a condition that must hold before a node is disrupted.
-#[doc(hidden)]
 pub fn maintenance_condition(state: &ConditionState) -> Finding {
     let problems: Vec<String> = state.problems.iter().map(|it| it.message.clone()).collect();
     let finding = if problems.is_empty() {
@@ -308,6 +307,9 @@ pub(crate) fn names(all: &[String]) -> String {
         _ => all.join(", "),
     }
 }
+
+/// The start of a [`NetworkResult::problem`] if the node gave the pod no sandbox.
+pub const NO_SANDBOX: &str = "the test pod got no sandbox: ";
 
 #[cfg(test)]
 mod tests {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -13,7 +13,6 @@ const RESERVATION: &str =
 
 /// A claim that has been deleted, and that exists only until the pods that use it have ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct DeletedClaim {
     /// The namespace of the claim and of its pods.
     pub namespace: String,
@@ -50,7 +49,6 @@ impl fmt::Display for DeletedClaim {
 
 /// A volume that a claim names, but that is bound to another.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TakenVolume {
     /// The volume's name.
     pub volume: String,

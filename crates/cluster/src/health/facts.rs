@@ -13,7 +13,6 @@ use crate::view::ClusterView;
 
 /// All observations of a cluster's health.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct HealthFacts {
     /// The extent of the observation.
     pub scope: HealthScope,
@@ -59,7 +58,6 @@ impl HealthFacts {
 
 /// The settings that decide what a healthy cluster has.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct HealthSettings {
     /// The distribution.
     pub distribution: Distribution,
@@ -79,7 +77,6 @@ pub struct HealthSettings {
 
 /// The observations of one server or agent.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct HostHealthFacts {
     /// The name in the inventory.
     pub name: String,
@@ -127,7 +124,6 @@ impl HostHealthFacts {
 
 /// A Node, as Kubernetes reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct NodeState {
     /// The name.
     pub name: String,
@@ -138,7 +134,6 @@ pub struct NodeState {
     /// Whether it is cordoned.
     pub is_cordoned: bool,
     /// Whether `stop` has set that cordon.
-    #[doc(hidden)]
     #[serde(default)]
     pub is_cordoned_by_stop: bool,
     /// The adverse conditions that it has, such as `DiskPressure`.
@@ -146,25 +141,21 @@ pub struct NodeState {
     /// Its internal address.
     pub address: String,
     /// The network of its pods, if flannel has set it up.
-    #[doc(hidden)]
     #[serde(default)]
     pub flannel_network: String,
     /// The time of its registration, if it has a `flannel_network`.
-    #[doc(hidden)]
     #[serde(default)]
     pub registered_at: Option<String>,
 }
 
 /// A summary of the Kubernetes objects that show a cluster's health.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ClusterObjects {
     /// The Nodes.
     pub nodes: Vec<NodeState>,
     /// The components whose leader Lease is no longer renewed.
     pub idle_controllers: Vec<String>,
     /// The components that lack the permissions for their work.
-    #[doc(hidden)]
     #[serde(default)]
     pub denied_controllers: Vec<String>,
     /// The address of the Service `default/kubernetes`.
@@ -192,14 +183,12 @@ pub struct ClusterObjects {
     #[serde(default)]
     pub silent_nodes: Vec<String>,
     /// For each Node, the pods that have an address from its former network.
-    #[doc(hidden)]
     #[serde(default)]
     pub stale_pods: BTreeMap<String, Vec<super::rollouts::StalePod>>,
 }
 
 /// A TCP port that a node forwards to one of its pods.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct HostPort {
     pub(super) pod: String,
     pub(super) node: String,
@@ -222,7 +211,6 @@ impl ClusterObjects {
 
 /// The objects of the cluster's DNS.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct DnsState {
     /// Whether K3s deploys it.
     pub is_addon: bool,
@@ -238,7 +226,6 @@ pub struct DnsState {
 
 /// A pod of the cluster's DNS.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct DnsPod {
     /// The name in `kube-system`.
     pub name: String,
@@ -252,7 +239,6 @@ pub struct DnsPod {
 
 /// An object that does not work.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ObjectFault {
     /// A pod cannot start because of its node.
     PodStart {
@@ -290,7 +276,6 @@ pub enum ObjectFault {
     /// The endpoints of this Service differ from its ready pods.
     Endpoints(String),
     /// A claim lacks the volume that an earlier claim of its name has left.
-    #[doc(hidden)]
     ReleasedVolume {
         /// The claim.
         claim: String,
@@ -298,19 +283,15 @@ pub enum ObjectFault {
         volume: String,
     },
     /// A claim that pods use is being deleted.
-    #[doc(hidden)]
     DeletedClaim(super::claims::DeletedClaim),
     /// A claim names a volume that is bound to another.
-    #[doc(hidden)]
     TakenVolume(super::claims::TakenVolume),
     /// A Service also selects the pods of a workload that does not serve it.
-    #[doc(hidden)]
     RefusedShare(super::shares::RefusedShare),
 }
 
 /// The part of a node that keeps a pod from starting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum StartFailureCause {
     /// The kernel lacks the memory cgroup.
     MemoryCgroup,

@@ -18,12 +18,16 @@ pub(crate) mod shares;
 mod tests;
 mod workloads;
 
+pub use claims::{DeletedClaim, TakenVolume};
 pub use facts::{
     ClusterObjects, DnsPod, DnsState, HealthFacts, HealthSettings, HostHealthFacts, HostPort,
     NodeState, ObjectFault, StartFailureCause,
 };
+pub use nodes::lacks_kubelet;
 pub use probes::{HealthProbe, HealthProbeResult};
+pub use rollouts::{Applications, Rollout, RolloutState, StalePod};
 use serde::{Deserialize, Serialize};
+pub use shares::RefusedShare;
 pub(crate) use workloads::OUTAGES;
 pub use workloads::{WorkloadCause, WorkloadState};
 
@@ -32,7 +36,6 @@ use crate::view::ClusterView;
 
 /// The extent of an observation. Each includes those before it, and takes one more round trip.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum HealthScope {
     /// The store, and each server's own API server. Only servers are contacted.
     ControlPlane,
@@ -46,7 +49,6 @@ pub enum HealthScope {
 /// A part of a cluster's health. Each depends on those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Aspect {
     /// The control node reaches the host.
     Reach,
@@ -120,7 +122,6 @@ impl Aspect {
 
 /// The state of one aspect, on one host or in the whole cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Assessment {
     /// The host's name in the inventory; `None` for the whole cluster.
     pub host: Option<String>,
@@ -190,7 +191,6 @@ impl Assessment {
 
 /// The health of a cluster.
 #[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct ClusterHealth {
     /// The cluster as the best informed server sees it.
     pub store: Option<ClusterView>,

@@ -17,7 +17,6 @@ pub(super) const BRIDGE_FILTER: &str = "net.bridge.bridge-nf-call-iptables";
 
 /// A test that a host runs, and that changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum HealthProbe {
     /// The host's API server reaches the kubelet of this Node.
     Kubelet(String),
@@ -59,7 +58,6 @@ pub enum HealthProbe {
 
 /// The result of a [`HealthProbe`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum HealthProbeResult {
     /// An attempt succeeded.
     Passed,

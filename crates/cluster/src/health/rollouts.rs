@@ -10,7 +10,6 @@ use super::{NodeState, WorkloadState};
 
 /// The applications of a cluster, and the Nodes on which they run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Applications {
     /// The Nodes.
     pub nodes: Vec<NodeState>,
@@ -26,7 +25,6 @@ pub struct Applications {
 
 /// A pod that has an address from its Node's former network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct StalePod {
     /// The pod, as `namespace/name`.
     pub name: String,
@@ -36,7 +34,6 @@ pub struct StalePod {
 
 /// The rollout of one object. Objects are named `Kind namespace/name`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Rollout {
     /// The object or the Helm release of the inventory. A release has a rollout for each workload.
     pub entry: String,

@@ -2,12 +2,11 @@
 
 use std::fmt;
 
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use serde::{Deserialize, Serialize};
 
 /// A workload whose ready pods refuse connections that the other pods of their Service accept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RefusedShare {
     /// The workload, as `Kind namespace/name`.
     pub workload: String,

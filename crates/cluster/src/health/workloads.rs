@@ -18,7 +18,6 @@ const CLUSTER_DNS: &str = "Deployment kube-system/coredns";
 
 /// A controller that keeps pods running, or a Service that selects pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct WorkloadState {
     /// The object, as `Kind namespace/name`.
     pub name: String,
@@ -35,7 +34,6 @@ pub struct WorkloadState {
     pub addresses: BTreeMap<String, (String, String)>,
     /// The reason for each of its pods that a kubelet has rejected or evicted, by the pod's UID.
     #[serde(default)]
-    #[doc(hidden)]
     pub rejected: BTreeMap<String, String>,
     /// The TCP ports of a Service, with their target ports. Node ports have the address 0.0.0.0.
     #[serde(default)]
@@ -52,7 +50,6 @@ pub struct WorkloadState {
 /// The origin of a workload's problem, in ascending order of significance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum WorkloadCause {
     /// Nothing has failed yet.
     Starting,

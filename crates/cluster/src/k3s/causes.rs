@@ -23,8 +23,7 @@ macro_rules! causes {
     ($($name:ident [$($pattern:expr),* $(,)?] $cause:literal $remedy:literal;)*) => {
         /// A cause of failure that a node's log shows. All advice follows from this, and not from the text.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[doc(hidden)]
-        pub enum LogCause { $($name,)* }
+        pub enum LogCause { $(#[doc = $cause] $name,)* }
 
         const PATTERNS: &[(LogCause, &[&str])] = &[$((LogCause::$name, &[$($pattern),*]),)*];
 

@@ -12,7 +12,7 @@ use serde_json::{Map, Value as Json};
 
 pub(crate) use self::table::FLAGS;
 use self::table::FlagStatus;
-pub use self::table::{K3sFlag, K3sFlagType};
+pub use self::table::{AgentSetting, Hazard, K3sFlag, K3sFlagType};
 use crate::layout::{Role, ServerComponents};
 
 /// The only packaged component that `disable` must list on all servers or on none. K3s compares

@@ -14,3 +14,11 @@ pub mod flags;
 pub mod installed;
 pub mod log;
 pub mod token;
+
+pub use causes::{LogCause, classify};
+pub use components::ComponentSettings;
+pub use exclusive_flags::K3S_ONLY;
+
+/// The packaged components that K3s's `disable` can name, besides the user's own manifests.
+pub const PACKAGED_COMPONENTS: [&str; 6] =
+    ["coredns", "local-storage", "metrics-server", "runtimes", "servicelb", "traefik"];

@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod tests;
 
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 
 use super::safety::{SafetyFinding, SafetyRule, node_of};

@@ -12,7 +12,6 @@ const CONFLICT_HINT: &str = "stop the program that keeps changing it, then run a
 
 /// The conditions of the changes that follow them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TaskConditions {
     /// The reads to repeat before the first change, each with its [`ReadResult::fingerprint`].
     pub reads: Vec<(Read, [u8; 32])>,
@@ -24,7 +23,6 @@ pub struct TaskConditions {
 
 /// The content of a file from which its new content was derived.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct EditBase {
     /// Absolute path.
     pub path: String,

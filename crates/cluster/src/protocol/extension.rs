@@ -20,7 +20,6 @@ const NO_API: KubernetesApi = KubernetesApi { kubeconfig: String::new(), k3s: No
 
 /// An instruction that never changes the host. It converts into a [`Read`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum HostQuery {
     /// The state of a node's certificates and keys: [`HostAnswer::CredentialFiles`].
     CredentialFiles {
@@ -45,13 +44,11 @@ pub enum HostQuery {
     /// The umask with which the executor was started: [`HostAnswer::Umask`].
     LoginUmask,
     /// The form in which a server's datastore holds the Secrets: [`HostAnswer::StoredSecrets`].
-    #[doc(hidden)]
     StoredSecrets(StoreEndpoint),
 }
 
 /// An instruction that changes the host. It converts into a [`Change`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum HostAction {
     /// Removes a path if it is an empty directory and not a mount point: [`HostAnswer::Done`].
     RemoveEmptyDirectory {
@@ -71,7 +68,6 @@ pub enum HostAction {
 
 /// The result of a [`HostQuery`] or a [`HostAction`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum HostAnswer {
     /// The action is complete.
     Done,
@@ -86,7 +82,6 @@ pub enum HostAnswer {
     /// The permission bits that new files do not get.
     Umask(u32),
     /// The Secrets in the datastore, without their content.
-    #[doc(hidden)]
     StoredSecrets(StoredSecrets),
 }
 

@@ -12,7 +12,6 @@ pub const HELM_WAIT_MS: u64 = 300_000;
 
 /// The inventory's releases.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct HelmReleaseSet {
     /// The releases, in the order of installation.
     pub releases: Vec<HelmRelease>,
@@ -34,7 +33,6 @@ impl HelmReleaseSet {
 
 /// An entry of the variable `charts`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct HelmRelease {
     /// The release's name.
     pub name: String,

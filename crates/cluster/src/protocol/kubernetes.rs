@@ -91,7 +91,6 @@ impl std::error::Error for ApiError {}
 
 /// A question that changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ApiQuery {
     /// The response to a GET request for a path: [`ApiAnswer::Response`].
     Get(String),
@@ -126,32 +125,25 @@ pub enum ApiQuery {
     /// The reasons why a drain could never complete: [`ApiAnswer::DrainObstacles`].
     DrainObstacles(Maintenance),
     /// Waits for the next change of any pod, and says whether there was one: [`ApiAnswer::Flag`].
-    #[doc(hidden)]
     PodChange {
         /// The timeout, in milliseconds.
         timeout_ms: u64,
     },
     /// The applications, with their pending rollouts: [`ApiAnswer::Applications`].
-    #[doc(hidden)]
     Applications,
     /// The conditions that must hold before a node is disrupted: [`ApiAnswer::Conditions`].
-    #[doc(hidden)]
     Conditions(ConditionRequest),
     /// The running pods that these kubelets would end when they start: [`ApiAnswer::PodRejections`].
-    #[doc(hidden)]
     Readmission(Vec<KubeletRestart>),
     /// Those of these Nodes whose kubelets have missed a heartbeat, although the pods in their Services
     /// accept connections: [`super::ReadResult::Names`].
-    #[doc(hidden)]
     ServingSilentNodes(Vec<String>),
     /// The ready pods on this Node that a drain would move: [`super::ReadResult::Names`].
-    #[doc(hidden)]
     ReadyMovablePods(String),
 }
 
 /// A change to the cluster's objects.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ApiAction {
     /// Sends one request: [`ApiAnswer::Response`].
     Send(ApiRequest),
@@ -218,10 +210,8 @@ pub enum ApiAction {
         timeout_ms: u64,
     },
     /// Writes every Secret back unchanged, so that the API server stores it with its current key.
-    #[doc(hidden)]
     RewriteSecrets,
     /// Edits the cluster's record of pending rollouts.
-    #[doc(hidden)]
     RecordRollouts {
         /// The entries to add.
         pending: BTreeSet<String>,
@@ -229,26 +219,20 @@ pub enum ApiAction {
         finished: BTreeSet<String>,
     },
     /// Deletes a pod of an outdated revision that blocks the rollout of this `StatefulSet`.
-    #[doc(hidden)]
     ReplaceStuckPod(String),
     /// Evicts the pods that have an address from the former network of a node, without cordoning it.
-    #[doc(hidden)]
     EvictStalePods(Maintenance),
     /// Takes the pods that stay on these nodes out of their Services for the next few seconds.
-    #[doc(hidden)]
     WithdrawPods(Vec<String>),
     /// Like [`Self::ProbeDeployment`], but fails with the part of the control plane that has not acted.
-    #[doc(hidden)]
     ProbeControllers {
         /// The timeout, in milliseconds.
         timeout_ms: u64,
     },
     /// Asks the API server to admit a copy of a pod of each workload: [`ApiAnswer::Replacements`]. The argument
     /// is an earlier answer, or empty.
-    #[doc(hidden)]
     ProbeReplacements(BTreeMap<String, bool>),
     /// Sends a heartbeat in the place of the kubelets of these Nodes.
-    #[doc(hidden)]
     RenewLeases(Vec<String>),
 }
 
@@ -288,7 +272,6 @@ const REWRITE_WAIT_MS: u64 = 3_600_000;
 
 /// The result of a query or an action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ApiAnswer {
     /// The action is complete.
     Done,
@@ -315,20 +298,15 @@ pub enum ApiAnswer {
     /// The effect on each node whose labels or taints change.
     NodeEffects(Vec<NodeEffect>),
     /// What keeps a drain from completing, or would make it harmful.
-    #[doc(hidden)]
     DrainObstacles(DrainObstacles),
     /// The applications, with their pending rollouts.
-    #[doc(hidden)]
     Applications(Applications),
     /// The state of each condition, or `None` if the node is out of service already.
-    #[doc(hidden)]
     Conditions(Option<Vec<ConditionState>>),
     /// The reasons for which restarted kubelets would end running pods.
-    #[doc(hidden)]
     PodRejections(Vec<PodRejection>),
     /// The workloads whose next pod is admitted, and whether it pulls all its images at every start. The
     /// error names the workloads of the earlier answer whose next pod would no longer start.
-    #[doc(hidden)]
     Replacements(Result<BTreeMap<String, bool>, String>),
 }
 
@@ -438,7 +416,6 @@ pub struct NodeMetadata {
 
 /// The effect of new labels and taints on one node. Workloads are named `Kind namespace/name`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct NodeEffect {
     /// The labels and taints that undo the change.
     pub previous: NodeMetadata,
@@ -465,7 +442,6 @@ pub struct Manifest {
 
 /// The inventory's objects, and the sources from which objects may be missing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ManifestSet {
     /// The objects.
     pub manifests: Vec<Manifest>,
@@ -494,7 +470,6 @@ impl ManifestSet {
 
 /// A file or directory without objects, or a variable that is not defined.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct EmptySource {
     /// The name by which later runs recognize the source.
     pub name: String,
@@ -513,7 +488,6 @@ impl EmptySource {
 
 /// The expected or actual effect of applying a [`ManifestSet`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ManifestReport {
     /// The objects that differ from the inventory. Only a query lists them.
     pub changes: Vec<ObjectChange>,

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 /// The place where a log is kept.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum LogSource {
     /// Wherever the service manager keeps the output of this service.
     Service(String),
@@ -16,7 +15,6 @@ pub enum LogSource {
 
 /// The program that writes a log, which determines the component of each line.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum LogWriter {
     /// The built-in node.
     BuiltIn,
@@ -28,7 +26,6 @@ pub enum LogWriter {
 
 /// The position after the last line that was read. It stays valid across sessions and reboots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LogPosition {
     /// The offset in a file.
     pub offset: u64,
@@ -38,7 +35,6 @@ pub struct LogPosition {
 
 /// A request for lines of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LogQuery {
     /// The log.
     pub source: LogSource,
@@ -63,7 +59,6 @@ impl LogQuery {
 
 /// A line of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LogLine {
     /// The time by the host's clock, in microseconds since the Unix epoch.
     pub time_unix_us: i64,
@@ -75,7 +70,6 @@ pub struct LogLine {
 
 /// The result of a [`LogQuery`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LogPage {
     /// The lines, in the order in which they were written.
     pub lines: Vec<LogLine>,

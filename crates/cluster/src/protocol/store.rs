@@ -81,7 +81,6 @@ const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
 
 /// The Secrets in a datastore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct StoredSecrets {
     /// The number of encrypted ones.
     pub encrypted: usize,

@@ -21,6 +21,7 @@ mod tests;
 
 pub use k3s::cluster_of_k3s;
 pub use k3sup_rs_core::member::LogEnd;
+pub use old_cluster::{OLD_CLUSTER_PATH, OldCluster, RollbackObstacle};
 use serde::{Deserialize, Serialize};
 pub use steps::{next, next_batch};
 

@@ -3,7 +3,6 @@
 //!
 //! Maps a cluster view to an order, a reason to wait or a refusal, without I/O.
 
-#[doc(hidden)]
 pub mod gates;
 pub(crate) mod server_order;
 pub mod skew;
@@ -11,10 +10,10 @@ pub mod skew;
 mod tests;
 mod version;
 
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::quorum::quorum;
+pub use server_order::ServerCondition;
 
-use self::server_order::ServerCondition;
 use super::layout::ServerComponents;
 use super::safety::{SafetyFinding, SafetyRule, node_of};
 use super::view::{ClusterView, MemberView};

@@ -6,7 +6,6 @@ use crate::view::ClusterView;
 
 /// The facts that decide a server's place in a rolling operation.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 #[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub struct ServerCondition {
     runs_store: bool,

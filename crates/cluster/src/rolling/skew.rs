@@ -2,9 +2,9 @@
 //!
 //! The rules are the Kubernetes version skew policy and etcd's supported upgrade paths.
 
-pub use super::version::{Version, is_newer};
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 
+pub use super::version::{Version, is_newer};
 use crate::layout::Distribution;
 use crate::safety::{SafetyFinding, SafetyRule};
 
@@ -334,6 +334,14 @@ fn skew_finding(message: String) -> SafetyFinding {
     SafetyFinding::new(SafetyRule::VersionSkew, message)
 }
 
+/// Like [`check_version_skew`], for the Kubernetes programs of built-in nodes.
+///
+/// # Errors
+/// Fails if a change is not allowed.
+pub fn check_kubernetes_skew(nodes: &[NodeVersion]) -> Result<(), SafetyFinding> {
+    check(SkewDatastore::Own, Some(Distribution::Embedded), nodes)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -504,7 +512,7 @@ mod tests {
     #[test]
     fn a_downgrade_is_answered_with_the_newest_running_version() {
         let nodes = [agent("a", "v1.34.1", "v1.33.4"), server("b", "v1.34.3", "v1.33.4")];
-        let hint = crate::__private::check_kubernetes_skew(&nodes).unwrap_err().hint.unwrap();
+        let hint = check_kubernetes_skew(&nodes).unwrap_err().hint.unwrap();
         assert!(hint.starts_with("to keep v1.34.3, set `kubernetes_version: v1.34.3`"), "{hint}");
         assert!(refused(SkewDatastore::Etcd, &nodes).1.contains("`k3s_version: v1.34.3`"));
         assert!(refused(SkewDatastore::Own, &nodes).1.starts_with("to undo an upgrade"));

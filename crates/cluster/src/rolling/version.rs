@@ -34,7 +34,6 @@ impl Version {
     }
 
     /// Formats the version as a release of upstream Kubernetes.
-    #[doc(hidden)]
     pub fn without_build(self) -> String {
         format!("v{}.{}.{}", self.0, self.1, self.2)
     }

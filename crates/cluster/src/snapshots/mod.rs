@@ -104,3 +104,6 @@ impl SnapshotView {
         self.problem = self.problem.take().or(recorded.problem);
     }
 }
+
+/// The number of snapshots named [`CHANGE_SAFETY_BASE`] that each server keeps.
+pub const CHANGE_SAFETY_RETENTION: usize = 3;

@@ -33,22 +33,14 @@ const RETENTION_FAILURE: &str = "expired snapshots stay in S3";
 
 impl ServerSnapshotStatus {
     /// Records the result of listing the snapshots in S3.
-    #[doc(hidden)]
     pub fn set_listing_failure(&mut self, reason: Option<&str>) {
         self.s3_error = reason.map(|it| format!("the snapshots in S3 cannot be listed: {it}"));
     }
 
     /// Records the result of deleting expired snapshots in S3.
-    #[doc(hidden)]
     pub fn set_retention_failure(&mut self, reason: Option<&str>) {
         let advice = "if the bucket forbids deletion on purpose, set `snapshot.s3.retention: 0`";
         self.s3_error = reason.map(|it| format!("{RETENTION_FAILURE}: {it}; {advice}"));
-    }
-
-    /// Returns whether `s3_error` is about that deletion. Programs written for earlier releases may call this.
-    #[doc(hidden)]
-    pub fn has_retention_failure(&self) -> bool {
-        self.s3_error.as_ref().is_some_and(|it| it.starts_with(RETENTION_FAILURE))
     }
 
     /// Returns the warnings for the user, one line each.

@@ -18,7 +18,6 @@ pub const SYSTEM_CONFIG_FILE: &str = "/etc/keepalived/keepalived.conf";
 
 /// The servers' virtual IP, and what is known about the hosts.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct VirtualIp<'a> {
     /// The address.
     pub address: IpAddr,
@@ -32,7 +31,6 @@ pub struct VirtualIp<'a> {
 
 /// A host of a cluster with a virtual IP. A value that was not read is `None` or empty.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct VirtualIpHost<'a> {
     /// The inventory name.
     pub name: &'a str,

@@ -27,9 +27,7 @@ pub use dump::{YamlDumpOptions, dump, to_text};
 pub use encoding::decode;
 pub use finding::{SourceDiagnostic, SourcePosition, did_you_mean, edit_distance, report};
 pub use node::{Entry, Node, UNSAFE_KEY, VAULT_KEY, Value};
-pub use parse::{
-    DEPTH_MAX, Document, parse, parse_as_kubectl, parse_bytes, parse_bytes_partial, parse_partial,
-};
+pub use parse::{DEPTH_MAX, Document, parse, parse_as_kubectl, parse_bytes, parse_partial};
 
 #[cfg(test)]
 mod tests;

@@ -66,18 +66,6 @@ pub fn parse_bytes(file_name: &str, bytes: &[u8]) -> Result<Document, Vec<Source
     parse(file_name, &decode(file_name, bytes).map_err(|diagnostic| vec![diagnostic])?)
 }
 
-/// Like [`parse_bytes`], for callers that continue in order to find more errors; see
-/// [`parse_partial`].
-pub fn parse_bytes_partial(
-    file_name: &str,
-    bytes: &[u8],
-) -> (Option<Document>, Vec<SourceDiagnostic>) {
-    match decode(file_name, bytes) {
-        Ok(text) => parse_partial(file_name, &text),
-        Err(diagnostic) => (None, vec![diagnostic]),
-    }
-}
-
 /// Parses `text`, the content of `file_name` (used only in findings), as a single document.
 ///
 /// All duplicate keys are reported together. The first syntax error or exceeded limit ends the

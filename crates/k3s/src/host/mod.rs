@@ -28,7 +28,7 @@ use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_kube::{Client, LocalTransport};
 pub use removal::remove;
 use serde_json::Value as Json;
-pub use store::tls_files as store_tls_files;
+pub use store::{kine_socket, tls_files as store_tls_files};
 
 /// The interval between readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

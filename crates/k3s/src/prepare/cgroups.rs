@@ -8,7 +8,7 @@ use k3sup_rs_cluster::checks::requirements::accepts_cgroup_v1;
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_cluster::rolling::skew::Version;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_distribution::{RunHost, RunState};

@@ -8,7 +8,7 @@ use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore, Version, is_newer};
 use k3sup_rs_cluster::view::{Datastore, DiskView, NodeView};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::{NodeReads as _, RunHost, RunState};
 use serde_json::Value as Json;

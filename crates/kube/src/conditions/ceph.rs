@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::__private::{ConditionProblem, ConditionRequest};
+use k3sup_rs_cluster::protocol::{ConditionProblem, ConditionRequest};
 use serde_json::Value as Json;
 
 use crate::json::text;

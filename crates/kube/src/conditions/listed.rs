@@ -1,7 +1,6 @@
 //! The conditions that the inventory lists.
 
-use k3sup_rs_cluster::__private::{ConditionProblem, ObjectCondition};
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_cluster::protocol::{ApiError, ConditionProblem, ObjectCondition};
 use k3sup_rs_core::secret::MASK;
 use k3sup_rs_core::yaml::did_you_mean;
 use serde_json::Value as Json;

@@ -5,8 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::__private::{ConditionProblem, ConditionRequest, DrainObstacle};
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_cluster::protocol::{ApiError, ConditionProblem, ConditionRequest, DrainObstacle};
 use serde_json::Value as Json;
 
 use crate::discovery::group_path;

@@ -5,8 +5,7 @@ mod ceph;
 mod listed;
 pub(crate) mod longhorn;
 
-use k3sup_rs_cluster::__private::{ConditionProblem, ConditionRequest, ConditionState};
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_cluster::protocol::{ApiError, ConditionProblem, ConditionRequest, ConditionState};
 use serde_json::Value as Json;
 
 use self::longhorn::Longhorn;

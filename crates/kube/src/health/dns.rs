@@ -30,10 +30,12 @@ pub(super) async fn read(
         client.find::<Controller>(DEPLOYMENT),
         client.find::<Object<Option<Unread>, Unread>>(ADDON)
     )?;
-    let mut dns = DnsState::default();
-    dns.is_addon = addon.is_some_and(|addon| addon.spec.is_some());
-    dns.replicas = deployment.and_then(|it| it.spec.replicas?.try_into().ok());
-    dns.newest_service = newest_service(services);
+    let mut dns = DnsState {
+        is_addon: addon.is_some_and(|addon| addon.spec.is_some()),
+        replicas: deployment.and_then(|it| it.spec.replicas?.try_into().ok()),
+        newest_service: newest_service(services),
+        ..DnsState::default()
+    };
     let Some(service) = named(services, DNS_SERVICE) else { return Ok(dns) };
     dns.service = service.address(PORT);
     let port = service.spec.ports.iter().find(|it| it.protocol == "UDP");

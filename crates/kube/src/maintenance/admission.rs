@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use k3sup_rs_cluster::__private::DrainObstacle;
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_cluster::protocol::{ApiError, DrainObstacle};
 use serde_json::{Value as Json, json};
 
 use super::planning::Surroundings;

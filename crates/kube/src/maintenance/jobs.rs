@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::__private::DrainObstacle;
-use k3sup_rs_cluster::protocol::{ApiError, DrainOptions};
+use k3sup_rs_cluster::protocol::{ApiError, DrainObstacle, DrainOptions};
 use serde_json::Value as Json;
 
 use super::planning::movable_pods;

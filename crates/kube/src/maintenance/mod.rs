@@ -27,8 +27,9 @@ pub(crate) mod withdrawal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use k3sup_rs_cluster::__private::DrainObstacles;
-use k3sup_rs_cluster::protocol::{ApiError, DrainOptions, Maintenance, MaintenancePlan};
+use k3sup_rs_cluster::protocol::{
+    ApiError, DrainObstacles, DrainOptions, Maintenance, MaintenancePlan,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
@@ -39,6 +40,7 @@ use self::planning::Surroundings;
 pub use self::planning::lasting_budgets;
 pub use self::power_cut::end_interrupted_drains;
 use self::recovery::Workload;
+pub use self::references::required_objects;
 pub use self::shutdown::{resume_applications, stop_applications};
 pub(crate) use self::stale_pods::evict_stale_pods;
 use crate::client::retry;
@@ -372,7 +374,6 @@ pub(crate) async fn finish(
 
 /// The nodes that were cordoned.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Cordons {
     /// Those that a drain had cordoned, and that are schedulable now.
     pub undone: Vec<String>,

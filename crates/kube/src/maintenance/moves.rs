@@ -1,8 +1,9 @@
 //! Predicts where a drain sends the last ready pods of workloads, and what their replacements need there.
 
-use k3sup_rs_cluster::__private::MovingHostPath;
-use serde::Deserialize as _;
 use std::collections::BTreeSet;
+
+use k3sup_rs_cluster::protocol::MovingHostPath;
+use serde::Deserialize as _;
 
 use super::planning::Surroundings;
 use super::recovery::Workload;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use k3sup_rs_cluster::__private::{DeletedClaim, DrainObstacle};
-use k3sup_rs_cluster::protocol::{ApiError, Maintenance, MaintenancePlan};
+use k3sup_rs_cluster::health::DeletedClaim;
+use k3sup_rs_cluster::protocol::{ApiError, DrainObstacle, Maintenance, MaintenancePlan};
 use serde_json::Value as Json;
 
 use super::is_cordoned_by_user;

@@ -4,8 +4,7 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::__private::DrainObstacle;
-use k3sup_rs_cluster::protocol::{DrainOptions, PodProbe};
+use k3sup_rs_cluster::protocol::{DrainObstacle, DrainOptions, PodProbe};
 
 use super::moves::Move;
 use super::planning::Surroundings;

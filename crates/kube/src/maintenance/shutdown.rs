@@ -83,7 +83,6 @@ async fn applications(client: &Client, nodes: &[Node]) -> Result<Surroundings, A
 
 /// What is left for the nodes to stop.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct StopReport {
     /// The warnings about hooks that do not run, Jobs that fail, and data that may be left behind.
     pub warnings: Vec<String>,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 
 use k3sup_rs_cluster::protocol::{ApiError, Maintenance};
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 
 use super::deletion::{Deletion, irreplaceable};
 use super::drain::{Protection, evict_all};

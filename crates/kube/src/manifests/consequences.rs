@@ -3,7 +3,7 @@
 use std::fmt;
 
 use k3sup_rs_cluster::protocol::{ApiError, ManifestReport, ObjectChangeKind};
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use serde::Deserialize as _;
 use serde_json::{Value as Json, json};
 

@@ -2,7 +2,7 @@
 //! accepts it, and the kubelet may evict a pod for it only after the rollout has succeeded.
 
 use k3sup_rs_cluster::protocol::ApiError;
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use serde_json::Value as Json;
 
 use super::consequences::{Changes, Consequence, Edit};

@@ -1,6 +1,6 @@
 //! Warns of the edits after which an application starts without the files that it has now.
 
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use serde::Deserialize as _;
 use serde_json::Value as Json;
 

@@ -1,7 +1,7 @@
 //! Predicts whether the pods that an edit of a workload replaces get successors that can start.
 
 use k3sup_rs_cluster::protocol::ApiError;
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use serde_json::Value as Json;
 
 use super::consequences::{Changes, Consequence, Edit};

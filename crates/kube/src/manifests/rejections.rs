@@ -2,7 +2,7 @@
 //! that would say so.
 
 use k3sup_rs_cluster::protocol::ApiError;
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use serde_json::Value as Json;
 
 use super::prediction::{dry_run, dry_run_replacement, validate_alone};

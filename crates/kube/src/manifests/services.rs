@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::protocol::{ApiError, HelmRelease};
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use serde_json::Value as Json;
 
 use super::ledger::{self, Ledger};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use k3sup_rs_cluster::protocol::ApiError;
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use serde::Deserialize as _;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;

@@ -2,7 +2,7 @@
 //! directory in the place of the file, so the pod starts, and often passes its probes.
 
 use k3sup_rs_cluster::protocol::ApiError;
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use serde_json::Value as Json;
 
 use super::consequences::{Changes, Consequence, Edit, keys};

@@ -2,7 +2,7 @@
 //! once, but the pods only in the course of their rollout, which may also fail.
 
 use k3sup_rs_cluster::protocol::ApiError;
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use serde::Deserialize as _;
 
 use super::consequences::{Consequence, Edit};

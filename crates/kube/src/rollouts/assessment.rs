@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::__private::{Rollout, RolloutState};
-use k3sup_rs_cluster::health::{NodeState, WorkloadCause};
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_cluster::health::{NodeState, Rollout, RolloutState, WorkloadCause};
+use k3sup_rs_core::advice::Remedy;
 
 use crate::objects::{
     Controller, Event, Job, Metadata, NetworkPolicy, Pod, Service, TargetPort, age,

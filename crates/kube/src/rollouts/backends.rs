@@ -5,7 +5,7 @@ use std::io::{Error, ErrorKind};
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::__private::RefusedShare;
+use k3sup_rs_cluster::health::RefusedShare;
 use tokio::net::TcpStream;
 
 use crate::objects::{NetworkPolicy, Pod, Service, ServicePort};

@@ -14,7 +14,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::__private::{Applications, Rollout, RolloutState};
+use k3sup_rs_cluster::health::{Applications, Rollout, RolloutState};
 use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::Value as Json;
 
@@ -118,10 +118,12 @@ pub(crate) async fn begin(client: &Client, mut entries: BTreeSet<String>) -> Res
 pub(crate) async fn read(client: &Client) -> Result<Applications, ApiError> {
     let ((nodes, pods, services), record) =
         futures::try_join!(workloads::read_objects(client), pending::Record::read(client))?;
-    let mut applications = Applications::default();
-    applications.workloads = workloads::read_with(client, &nodes, &pods, &services).await?;
-    applications.outdated = outdated::read(client, &record.outdated, &pods).await?;
-    applications.stale_pods = stale_addresses::find(&pods, &nodes);
+    let mut applications = Applications {
+        workloads: workloads::read_with(client, &nodes, &pods, &services).await?,
+        outdated: outdated::read(client, &record.outdated, &pods).await?,
+        stale_pods: stale_addresses::find(&pods, &nodes),
+        ..Applications::default()
+    };
     if !record.pending.is_empty() {
         let controllers = read_controllers(client).await?;
         let situation = Situation {
@@ -227,12 +229,14 @@ async fn assess(
 /// Reduces the rollout of a Service to the test of `port`. The run may not have edited the pods, so their state
 /// is no reason to wait or to fail.
 fn only_port(service: Rollout, port: u16) -> Rollout {
-    let mut rollout = Rollout::default();
-    rollout.is_untested = matches!(service.state, RolloutState::Pending(_));
-    rollout.ports = service.ports.into_iter().filter(|(it, _)| it.port() == port).collect();
-    (rollout.object, rollout.release) = (service.object, service.release);
-    rollout.backends = service.backends;
-    rollout
+    Rollout {
+        is_untested: matches!(service.state, RolloutState::Pending(_)),
+        ports: service.ports.into_iter().filter(|(it, _)| it.port() == port).collect(),
+        object: service.object,
+        release: service.release,
+        backends: service.backends,
+        ..Rollout::default()
+    }
 }
 
 /// Deletes the stuck pod of the `StatefulSet` called `entry`, if it has one. Returns a note for the user.

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_cluster::__private::DeletedClaim;
+use k3sup_rs_cluster::health::DeletedClaim;
 use k3sup_rs_cluster::protocol::ApiError;
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 
 use super::{read_controllers, split};
 use crate::Client;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::__private::{Rollout, RolloutState};
+use k3sup_rs_cluster::health::{Rollout, RolloutState};
 
 use super::assessment::Situation;
 use crate::objects::{Controller, Service, has_labels};
@@ -67,11 +67,13 @@ pub(super) fn failure(
     {
         return None;
     }
-    let mut rollout = Rollout::default();
-    rollout.state = RolloutState::Failed(format!(
-        "{object} has lost its pods, because its `selector` no longer matches the labels of {}",
-        workload.unwrap_or("their workload")
-    ));
+    let mut rollout = Rollout {
+        state: RolloutState::Failed(format!(
+            "{object} has lost its pods, because its `selector` no longer matches the labels of {}",
+            workload.unwrap_or("their workload")
+        )),
+        ..Rollout::default()
+    };
     let mut owners = former.map(|it| &it.metadata).into_iter().chain([&service.metadata]);
     rollout.release = owners.find_map(|it| it.release()).map(super::release_entry);
     rollout.backends.extend(workload.map(str::to_owned));

@@ -3,7 +3,7 @@
 //! Such an application works, so nothing shows that the end of its pod would also take its volume. Everything that
 //! replaces pods asks here first.
 
-use k3sup_rs_cluster::__private::DeletedClaim;
+use k3sup_rs_cluster::health::DeletedClaim;
 use k3sup_rs_cluster::protocol::ApiError;
 
 use crate::Client;
@@ -32,10 +32,12 @@ pub(crate) fn find(claims: &[Claim], pods: &[Pod]) -> Vec<DeletedClaim> {
                 && pod.metadata.namespace == metadata.namespace
                 && pod.uses_claim(&metadata.name)
         });
-        let mut claim = DeletedClaim::default();
-        claim.pods = users.map(|pod| pod.metadata.name.clone()).collect();
-        (claim.namespace, claim.name, claim.volume) =
-            (metadata.namespace.clone(), metadata.name.clone(), spec.volume_name.clone());
+        let claim = DeletedClaim {
+            pods: users.map(|pod| pod.metadata.name.clone()).collect(),
+            namespace: metadata.namespace.clone(),
+            name: metadata.name.clone(),
+            volume: spec.volume_name.clone(),
+        };
         all.extend((!claim.pods.is_empty()).then_some(claim));
     }
     all

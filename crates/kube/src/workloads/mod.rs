@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use k3sup_rs_cluster::health::{NodeState, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::ApiError;
+pub use readmission::part_of;
 
 use crate::Client;
 use crate::health::list;
@@ -93,8 +94,10 @@ pub(crate) async fn list_controllers(
 
 /// Returns a state that only says which object it is about.
 fn identified(kind: &str, metadata: &Metadata) -> WorkloadState {
-    let mut state = WorkloadState::default();
-    state.name = format!("{kind} {}", metadata.qualified_name());
+    let mut state = WorkloadState {
+        name: format!("{kind} {}", metadata.qualified_name()),
+        ..WorkloadState::default()
+    };
     state.uid.clone_from(&metadata.uid);
     state.generation = metadata.generation;
     state

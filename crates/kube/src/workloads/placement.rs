@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::__private::DeletedClaim;
+use k3sup_rs_cluster::health::DeletedClaim;
 use k3sup_rs_cluster::protocol::{ApiError, NodeEffect, NodeMetadata};
 use serde::Deserialize as _;
 use serde_json::Value as Json;
@@ -52,8 +52,8 @@ fn predict(
         if (&old.metadata.labels, &old.spec.taints) == (&new.metadata.labels, &new.spec.taints) {
             continue;
         }
-        let mut effect = NodeEffect::default();
-        effect.previous = node_metadata::reverting(&old, new);
+        let mut effect =
+            NodeEffect { previous: node_metadata::reverting(&old, new), ..NodeEffect::default() };
         let local =
             pods.iter().filter(|it| it.spec.node_name == old.metadata.name && it.is_ready());
         // A kubelet checks the selectors of its pods again when it starts.

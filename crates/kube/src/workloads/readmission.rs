@@ -7,8 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use k3sup_rs_cluster::__private::{KubeletRestart, PodRejection};
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_cluster::protocol::{ApiError, KubeletRestart, PodRejection};
 use serde::Deserialize;
 use serde_json::Value as Json;
 

@@ -15,8 +15,6 @@ use super::restrictions;
 use super::source::FlagValues;
 use super::tokens::AuthToken;
 use super::urls::{MemberUrl, texts};
-#[doc(hidden)]
-pub use crate::compat::etcd_config::*;
 use crate::node::config::etcd::EtcdArgs;
 
 /// etcd's default peer URL.

@@ -9,8 +9,6 @@
 
 use super::flags::EtcdFlagKind::{Bool, List, Text};
 use super::flags::EtcdFlagSupport::{Idle, Refused, Served};
-#[doc(hidden)]
-pub use crate::compat::etcd_flags::*;
 
 /// The syntax of a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

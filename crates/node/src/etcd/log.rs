@@ -18,8 +18,6 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 use super::config::LogConfig;
-#[doc(hidden)]
-pub use crate::compat::etcd_log::*;
 
 /// Initializes logging for this process.
 ///

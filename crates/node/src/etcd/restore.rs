@@ -14,8 +14,6 @@ use super::config::Config;
 use super::data::{DataDir, EtcdMemberIdentity, STAGING_DIR};
 use super::server::new_cluster_identity;
 use super::upstream;
-#[doc(hidden)]
-pub use crate::compat::etcd_restore::*;
 use crate::node::database::HashCheck;
 use crate::node::snapshots::load::load;
 

@@ -10,8 +10,6 @@ use k3sup_rs_core::yaml;
 use k3sup_rs_core::yaml::{Node, Value};
 
 use super::flags::{EtcdFlag, EtcdFlagKind, EtcdFlagSupport, FLAGS, find};
-#[doc(hidden)]
-pub use crate::compat::etcd_source::*;
 
 /// The source of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]

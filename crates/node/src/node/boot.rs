@@ -4,8 +4,6 @@ use k3sup_rs_core::pki::{Token, TokenError};
 
 use super::config::ServerConfig;
 use super::identity::{MemberPhase, NodeMemberIdentity};
-#[doc(hidden)]
-pub use crate::compat::node_boot::*;
 
 /// The way in which a server starts.
 #[derive(Clone, Debug, PartialEq, Eq)]

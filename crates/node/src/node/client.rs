@@ -18,8 +18,6 @@ use super::keys::CaRolloverStatus;
 use super::snapshots::api::SnapshotRequest;
 use super::supervisor::rotation::{CaRolloverStage, CaStep, TokenRotate};
 use super::wire::{StatusQuery, WireSecret};
-#[doc(hidden)]
-pub use crate::compat::node_client::*;
 
 /// The timeout for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

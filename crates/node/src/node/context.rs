@@ -19,8 +19,6 @@ use super::kubernetes::Kubernetes;
 use super::records::{RecordError, SystemRecords, unix_now};
 use super::secrets::AuthThrottle;
 use super::snapshots::manager::SnapshotManager;
-#[doc(hidden)]
-pub use crate::compat::node_context::*;
 
 /// The interval at which a server records the heartbeats that it received, and at which an agent
 /// sends one.

@@ -11,8 +11,6 @@ use k3sup_rs_store::store::types::ClusterId;
 
 use super::identity::DataDir;
 use super::records::unix_now;
-#[doc(hidden)]
-pub use crate::compat::node_fence::*;
 
 /// Reads the fence, if there is one.
 ///

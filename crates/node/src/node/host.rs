@@ -12,8 +12,6 @@ use tracing_subscriber::EnvFilter;
 
 use super::config::NodeConfig;
 use super::wire::NodeInfo;
-#[doc(hidden)]
-pub use crate::compat::node_host::*;
 
 /// The silence after which systemd restarts the node.
 const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(120);

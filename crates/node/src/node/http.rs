@@ -20,9 +20,6 @@ use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 use zeroize::Zeroizing;
 
-#[doc(hidden)]
-pub use crate::compat::node_http::*;
-
 /// The maximum size of a response body, in bytes.
 const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 

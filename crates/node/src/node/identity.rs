@@ -11,9 +11,6 @@ use k3sup_rs_core::pki::{TlsDirectory, files, token};
 use k3sup_rs_store::store::types::{ClusterId, MemberId};
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::compat::node_identity::*;
-
 /// The lifecycle phase of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -34,8 +34,6 @@ pub mod identity;
 pub mod join;
 pub(crate) mod keys;
 pub mod kubernetes;
-#[doc(hidden)]
-pub use crate::compat::ports;
 pub mod records;
 mod renewal;
 pub mod reset;

@@ -20,8 +20,6 @@ use serde::{Deserialize, Serialize};
 use super::config::ServerConfig;
 use super::join::token_password;
 use super::secrets;
-#[doc(hidden)]
-pub use crate::compat::node_records::*;
 
 /// The time for which a node counts as ready after its last heartbeat, in seconds: Kubernetes'
 /// `node-monitor-grace-period` of 40 s.

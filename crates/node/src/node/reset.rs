@@ -32,8 +32,6 @@ use super::join::{member_name, random_id, token_password};
 use super::records::{ClusterSettingsRecord, NodeRecord, SETTINGS, unix_now};
 use super::snapshots::load::load;
 use super::{bundle, fence, secrets};
-#[doc(hidden)]
-pub use crate::compat::node_reset::*;
 
 /// The directory of complete data that is not yet in place.
 const STAGED: &str = "etcd-reset";

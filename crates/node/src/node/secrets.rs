@@ -11,9 +11,6 @@ use k3sup_rs_core::secret::Secret;
 use parking_lot::Mutex;
 use ring::pbkdf2;
 
-#[doc(hidden)]
-pub use crate::compat::node_secrets::*;
-
 const ALGORITHM: pbkdf2::Algorithm = pbkdf2::PBKDF2_HMAC_SHA256;
 const NAME: &str = "pbkdf2-sha256";
 

@@ -12,8 +12,6 @@ use super::config::ServerConfig;
 use super::context::{HEARTBEAT_INTERVAL, ServerContext};
 use super::records::{ClusterSettingsRecord, NodeRecord, unix_now};
 use super::{agent_token, host, secrets};
-#[doc(hidden)]
-pub use crate::compat::node_tasks::*;
 
 /// The delay before a write is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -8,8 +8,6 @@ use k3sup_rs_core::pki::{PkiError, Token, TokenError, tls};
 use rustls::ClientConfig;
 
 use super::http::{Connector, HttpError};
-#[doc(hidden)]
-pub use crate::compat::node_trust::*;
 
 /// The timeout for one request: 10 s, as in K3s.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -16,8 +16,6 @@ use super::context::ServerContext;
 use super::host::version;
 use super::records::unix_now;
 use super::wire::MemberStatusReport;
-#[doc(hidden)]
-pub use crate::compat::node_view::*;
 
 /// The time that a member gets to learn of a new leader, or to apply one more entry.
 const LEADER_GRACE: Duration = Duration::from_secs(1);

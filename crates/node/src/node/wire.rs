@@ -12,8 +12,6 @@ use k3sup_rs_core::secret::Secret;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::identity::{hex_number, hex_numbers};
-#[doc(hidden)]
-pub use crate::compat::node_wire::*;
 
 /// Version of these messages; a server refuses any other.
 pub const PROTOCOL: u32 = 1;

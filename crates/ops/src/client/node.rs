@@ -5,14 +5,13 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use k3sup_rs_cluster::__private::StoredSecrets;
 use k3sup_rs_cluster::addresses::address_of_url;
 use k3sup_rs_cluster::fence::{FENCE_PATH, LAST_RESTORE_PATH};
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ApiRequest, ApiVerb, Change, ChangeResult,
     HostAnswer, HostError, HostErrorKind, HostQuery, KubernetesApi, MeasureRequest, MeasureResult,
-    Read, ReadResult, StoreEndpoint, StorePage, StoreStatus,
+    Read, ReadResult, StoreEndpoint, StorePage, StoreStatus, StoredSecrets,
 };
 use k3sup_rs_cluster::restore::LogEnd;
 use k3sup_rs_cluster::snapshots::{ServerSnapshotStatus, SnapshotView};

@@ -1,7 +1,7 @@
 //! The preconditions of `defrag`, and its advice when they fail. Performs no I/O.
 
 use k3sup_rs_cluster::protocol::{HostErrorKind, StoreStatus};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use crate::client::{ClientError, ErrorCause};

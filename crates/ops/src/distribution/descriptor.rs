@@ -4,7 +4,6 @@ use k3sup_rs_cluster::snapshots::SnapshotFormat;
 
 /// The names, limits and capabilities of a distribution.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Descriptor {
     /// The name in messages.
     pub name: &'static str,

@@ -3,13 +3,14 @@
 use futures::channel::oneshot;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::__private::{
-    ConditionProblem, ConditionRequest, ConditionState, check_applications_with,
-};
+use k3sup_rs_cluster::checks::workloads::check_applications_with;
 use k3sup_rs_cluster::checks::{Check, Finding, workloads};
-use k3sup_rs_kube::__private::{check_conditions, lasting_budgets, survey_with_data};
+use k3sup_rs_cluster::protocol::{ConditionProblem, ConditionRequest, ConditionState};
+use k3sup_rs_kube::conditions::check_conditions;
+use k3sup_rs_kube::maintenance::lasting_budgets;
+use k3sup_rs_kube::outages::survey_with_data;
 use k3sup_rs_kube::{Client, network_test};
-use k3sup_rs_runner::envelope::__private::ConditionSettings;
+use k3sup_rs_runner::envelope::ConditionSettings;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::kubeconfig;

@@ -13,7 +13,7 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiBody, ApiError, ApiRequest, ApiVerb, Change, KubernetesApi,
 };
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_kube::{Client, Transport};

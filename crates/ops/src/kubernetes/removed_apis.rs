@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::rolling::skew::Version;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_kube::Client;
 use k3sup_rs_kube::removed_apis::in_use;

@@ -13,12 +13,12 @@ use k3sup_rs_cluster::protocol::Maintenance;
 use k3sup_rs_cluster::rolling::gates;
 use k3sup_rs_cluster::safety::{SafetyFinding, node_of};
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::configured_address;
-use k3sup_rs_runner::__private::drain_options;
+use k3sup_rs_runner::drain_options;
 use k3sup_rs_runner::reach::InventoryConnector;
-pub use remove::{RemoveOutcome, remove, remove_nodes};
+pub use remove::{RemoveOutcome, remove};
 pub use replace::{ReplaceOutcome, ReplaceRequest, Replacement, replace};
 
 use crate::operation::OperationSpec;
@@ -240,7 +240,7 @@ pub(crate) fn cluster_node_name(
             // A node that is named after its machine often has the first label of the DNS name.
             let has_label = |host: &Host, node: &str| host.name.split('.').next() == Some(node);
             let is_only_its_label = |node: &str| {
-                k3sup_rs_ansible::__private::is_named_by_hostname(&host.name, &host.vars)
+                k3sup_rs_ansible::inventory::is_named_by_hostname(&host.name, &host.vars)
                     && has_label(host, node)
                     && inventory.hosts.iter().filter(|it| has_label(it, node)).count() == 1
             };

@@ -2,9 +2,9 @@
 
 use k3sup_rs_ansible::inventory::{HostMention, Inventory};
 use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_kube::__private::pinned_workloads;
+use k3sup_rs_kube::maintenance::pinned_workloads;
 use k3sup_rs_kube::retry;
 
 use super::{
@@ -23,14 +23,10 @@ pub struct RemoveOutcome {
     pub inventory_lines: Vec<HostMention>,
 }
 
-/// Removes the member and node called `name`, and deletes its data if its host is reachable.
-pub async fn remove(context: &Context, name: &str) -> Result<RemoveOutcome, Failure> {
-    remove_nodes(context, &[name]).await
-}
-
-/// Like [`remove`], for several nodes. All removals are checked, and confirmed together, before the
-/// first. Servers that are down leave first, then agents, then the other servers.
-pub async fn remove_nodes(context: &Context, names: &[&str]) -> Result<RemoveOutcome, Failure> {
+/// Removes the members and nodes called `names`, and deletes the data of each whose host is reachable.
+/// All removals are checked, and confirmed together, before the first. Servers that are down leave
+/// first, then agents, then the other servers.
+pub async fn remove(context: &Context, names: &[&str]) -> Result<RemoveOutcome, Failure> {
     require_distinct(names)?;
     let inventory = &inventory_for(context, names)?;
     require_other_api_server(inventory, names)?;

@@ -2,7 +2,7 @@
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::checks::{Check, Finding, Severity};
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::total_loss::{Prediction, Risk, Volumes};

@@ -14,9 +14,11 @@ use futures::channel::oneshot;
 use futures::future::OptionFuture;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::__private::{acknowledge, acknowledgement_problem};
-use k3sup_rs_cluster::checks::{Check, ClusterFacts, Finding, HostObservation, Severity, refusal};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_cluster::checks::{
+    Check, ClusterFacts, Finding, HostObservation, Severity, acknowledge, acknowledgement_problem,
+    refusal,
+};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
 use k3sup_rs_distribution::settings::eval_host_var;

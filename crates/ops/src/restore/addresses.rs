@@ -19,9 +19,11 @@ pub(super) async fn plan(
     for server in &mut servers.connected {
         nodes.push(server.addresses(job).await?);
     }
-    let mut cluster = ClusterAddresses::default();
-    cluster.has_fixed_members = servers.connected.iter().any(|it| it.location.k3s.is_some());
-    cluster.unreachable_servers = job.inventory.servers().count().saturating_sub(nodes.len());
+    let cluster = ClusterAddresses {
+        has_fixed_members: servers.connected.iter().any(|it| it.location.k3s.is_some()),
+        unreachable_servers: job.inventory.servers().count().saturating_sub(nodes.len()),
+        ..ClusterAddresses::default()
+    };
     Ok(AddressPlan::new(&nodes, &cluster))
 }
 

@@ -2,7 +2,7 @@
 //! in `--leave-out` to continue without it.
 
 use k3sup_rs_cluster::restore::RestoreServerState;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
 use super::job::RestoreJob;

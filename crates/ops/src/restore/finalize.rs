@@ -13,8 +13,8 @@ use k3sup_rs_cluster::restore::RestoreIntent;
 use k3sup_rs_cluster::view::NodeView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::configured_address;
-use k3sup_rs_kube::__private::{Cordons, abandon_maintenance};
 use k3sup_rs_kube::Client;
+use k3sup_rs_kube::maintenance::{Cordons, abandon_maintenance};
 use k3sup_rs_runner::waiter::Waiter;
 
 use super::job::RestoreJob;

@@ -5,12 +5,11 @@
 //! also records the restore, so that a later run can resume it.
 
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::__private::restore_stamp;
-use k3sup_rs_cluster::fence::{Fence, FenceOperation, FenceStage, backup_dir_name};
+use k3sup_rs_cluster::fence::{Fence, FenceOperation, FenceStage, backup_dir_name, restore_stamp};
 use k3sup_rs_cluster::k3s::token::short_hash;
 use k3sup_rs_cluster::restore;
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_runner::OperationLock;

@@ -6,8 +6,8 @@ use k3sup_rs_ansible::inventory::Host;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::configured_address;
-use k3sup_rs_kube::__private::vacate_lost_nodes;
 use k3sup_rs_kube::Client;
+use k3sup_rs_kube::maintenance::vacate_lost_nodes;
 use k3sup_rs_runner::waiter::Waiter;
 
 use super::job::RestoreJob;

@@ -33,7 +33,7 @@ mod volumes;
 use job::RestoreJob;
 use k3sup_rs_cluster::fence::{Fence, FenceOperation};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState, find_unfinished_intent};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 pub use release::undo_upgrade;
 pub use request::{RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};

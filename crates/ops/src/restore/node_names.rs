@@ -1,8 +1,7 @@
 //! Gives the nodes on empty hosts the names that they have in the snapshot, because their volumes
 //! and pods select those names.
 
-use k3sup_rs_ansible::__private::has_two_names;
-use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_ansible::inventory::{Inventory, has_two_names};
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_cluster::protocol::FileContent;
 use k3sup_rs_cluster::restore::RestoreIntent;

@@ -1,10 +1,9 @@
 //! Records the cluster that a restore replaces, and refuses a rollback that cannot return to it.
 
-use k3sup_rs_cluster::__private::{OLD_CLUSTER_PATH, OldCluster};
 use k3sup_rs_cluster::protocol::FileContent;
-use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
+use k3sup_rs_cluster::restore::{OLD_CLUSTER_PATH, OldCluster, RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::split_brain::best_view;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::check::UNTOUCHED;

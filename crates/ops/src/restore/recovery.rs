@@ -1,10 +1,9 @@
 //! Decides whether a cluster needs a recovery, and from which server.
 
-use k3sup_rs_cluster::__private::restore_stamp;
-use k3sup_rs_cluster::fence::{Fence, FenceOperation};
+use k3sup_rs_cluster::fence::{Fence, FenceOperation, restore_stamp};
 use k3sup_rs_cluster::protocol::HostErrorKind;
 use k3sup_rs_cluster::restore::{LogEnd, RestoreServerState};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::quorum::quorum;
 

@@ -3,7 +3,7 @@
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::{Var, with_templates_disabled};
 use k3sup_rs_cluster::rolling::skew::Version;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::{Map, Value as Json};
 

@@ -5,8 +5,7 @@
 
 use bytes::Bytes;
 use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_cluster::__private::restore_stamp;
-use k3sup_rs_cluster::fence::{Fence, backup_dir_name};
+use k3sup_rs_cluster::fence::{Fence, backup_dir_name, restore_stamp};
 use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::protocol::{Change, Facts, FileContent, HostErrorKind, ServiceAction};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};

@@ -8,7 +8,7 @@ use k3sup_rs_ansible::inventory::Host;
 use k3sup_rs_cluster::protocol::{Change, FileContent};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::check::UNTOUCHED;

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name, is_safety_snapshot};
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::snapshots::inspect::inspect_copy;

@@ -4,11 +4,12 @@ pub(crate) mod stored;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::SurveyPurpose;
 use serde::{Deserialize, Serialize};
 
 use crate::operation::{OperationRequest, OperationSpec};
 use crate::playbook_run::PlaybookRun;
-use crate::{Context, distribution, kubernetes};
+use crate::{Context, distribution, kubernetes, preflight};
 
 /// The state that K3s reports (`EncryptionState` in its `pkg/server/handlers/secrets-encrypt.go`).
 /// The built-in node has the stages `start`, `rotating` and `reencrypt_finished`. Both distributions
@@ -49,60 +50,43 @@ pub async fn rotate_keys(context: &Context) -> Result<(), Failure> {
         .await
 }
 
-/// Returns the encryption state, as the first API server that answers reports it.
-pub async fn status(context: &Context) -> Result<EncryptionState, Failure> {
-    __private::report(context).await.map(|report| report.state)
+/// The configured encryption, and what the datastore holds.
+#[derive(Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct EncryptionReport {
+    /// The state that the servers report.
+    #[serde(flatten)]
+    pub state: EncryptionState,
+    /// The number of Secrets that are stored in plain text, if the datastore was inspected.
+    pub plain_secrets: Option<usize>,
+    /// The error at which K3s has given up a re-encryption, although it still reports that stage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reencryption_error: Option<String>,
 }
 
-/// Items for the other crates of k3sup-rs. They may change in any release.
-#[doc(hidden)]
-pub mod __private {
-    use k3sup_rs_core::error::Failure;
-    use k3sup_rs_runner::SurveyPurpose;
-    use serde::Serialize;
-
-    use super::{EncryptionState, REENCRYPTION_EVENTS, last_error, require_kubernetes, stored};
-    use crate::{Context, distribution, kubernetes, preflight};
-
-    /// The configured encryption, and what the datastore holds.
-    #[derive(Debug, Default, Serialize)]
-    #[non_exhaustive]
-    pub struct EncryptionReport {
-        /// The state that the servers report.
-        #[serde(flatten)]
-        pub state: EncryptionState,
-        /// The number of Secrets that are stored in plain text, if the datastore was inspected.
-        pub plain_secrets: Option<usize>,
-        /// The error at which K3s has given up a re-encryption, although it still reports that stage.
-        #[serde(skip_serializing_if = "Option::is_none")]
-        pub reencryption_error: Option<String>,
+/// Reads the encryption state and, if encryption is on, inspects the stored Secrets.
+pub async fn status(context: &Context) -> Result<EncryptionReport, Failure> {
+    let (inventory, connector) = preflight::open(context, SurveyPurpose::Doctor)?;
+    require_kubernetes(&inventory)?;
+    let distribution = distribution::select(inventory.distribution);
+    let mut state = distribution.encryption_state(&inventory, &connector).await?;
+    let mut plain_secrets = None;
+    if state.enable == Some(true) {
+        match stored::inspect(&inventory, &connector).await {
+            Ok(secrets) => plain_secrets = Some(secrets.plain.len()),
+            Err(failure) => context.warning(&format!("warning: {}", failure.message)),
+        }
     }
-
-    /// Reads the encryption state and, if encryption is on, inspects the stored Secrets.
-    pub async fn report(context: &Context) -> Result<EncryptionReport, Failure> {
-        let (inventory, connector) = preflight::open(context, SurveyPurpose::Doctor)?;
-        require_kubernetes(&inventory)?;
-        let distribution = distribution::select(inventory.distribution);
-        let mut state = distribution.encryption_state(&inventory, &connector).await?;
-        let mut plain_secrets = None;
-        if state.enable == Some(true) {
-            match stored::inspect(&inventory, &connector).await {
-                Ok(secrets) => plain_secrets = Some(secrets.plain.len()),
-                Err(failure) => context.warning(&format!("warning: {}", failure.message)),
-            }
-        }
-        if plain_secrets > Some(0) && matches!(&*state.stage, "start" | "reencrypt_finished") {
-            "partly_encrypted".clone_into(&mut state.stage);
-        }
-        let mut reencryption_error = None;
-        if state.stage == "reencrypt_active"
-            && let Ok(client) = kubernetes::connect(&inventory, &connector).await
-        {
-            reencryption_error =
-                last_error(client.list(REENCRYPTION_EVENTS).await.unwrap_or_default());
-        }
-        Ok(EncryptionReport { state, plain_secrets, reencryption_error })
+    if plain_secrets > Some(0) && matches!(&*state.stage, "start" | "reencrypt_finished") {
+        "partly_encrypted".clone_into(&mut state.stage);
     }
+    let mut reencryption_error = None;
+    if state.stage == "reencrypt_active"
+        && let Ok(client) = kubernetes::connect(&inventory, &connector).await
+    {
+        reencryption_error = last_error(client.list(REENCRYPTION_EVENTS).await.unwrap_or_default());
+    }
+    Ok(EncryptionReport { state, plain_secrets, reencryption_error })
 }
 
 /// The events of a re-encryption on K3s (`updateSecrets` in its `pkg/server/handlers/secrets-encrypt.go`).

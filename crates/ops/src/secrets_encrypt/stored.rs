@@ -1,9 +1,8 @@
 //! The Secrets as the datastore holds them. A server's configuration says only how it writes new ones.
 
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::__private::{StoredSecrets, check_secrets};
-use k3sup_rs_cluster::checks::Finding;
-use k3sup_rs_cluster::protocol::ApiAction;
+use k3sup_rs_cluster::checks::{Finding, check_secrets};
+use k3sup_rs_cluster::protocol::{ApiAction, StoredSecrets};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::InventoryConnector;
 

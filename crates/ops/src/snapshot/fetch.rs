@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::inventory::{Connection, Inventory};
 use k3sup_rs_cluster::snapshots::SnapshotView;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_node::node::snapshots::bundle;

@@ -74,16 +74,10 @@ pub async fn list(context: &Context) -> Result<SnapshotList, Failure> {
 
 /// Reads snapshots completely, as a restore would. A damaged one is not an error: see
 /// [`SnapshotList::ensure_intact`].
+///
+/// `key` decrypts bundles. A bundle is damaged unless its own token opens its snapshot. Files need no
+/// inventory.
 pub async fn verify(
-    context: &Context,
-    selection: &VerifySelection,
-) -> Result<SnapshotList, Failure> {
-    verify_with_key(context, selection, &KeySource::Ask).await
-}
-
-/// Like [`verify`], with the `key` that decrypts bundles. A bundle is damaged unless its own token
-/// opens its snapshot. Files need no inventory.
-pub async fn verify_with_key(
     context: &Context,
     selection: &VerifySelection,
     key: &KeySource,

@@ -15,7 +15,6 @@ pub(crate) mod reader;
 mod rehearsal;
 mod remove;
 pub(crate) mod s3_checks;
-#[doc(hidden)]
 pub mod s3_probe;
 pub(crate) mod safety;
 mod save;
@@ -29,7 +28,7 @@ pub use contents::{DiffRequest, ShowRequest, SnapshotContent, SnapshotDiff, diff
 pub use event::SnapshotEvent;
 pub(crate) use fetch::latest_in_s3;
 pub use fetch::{FetchRequest, fetch};
-pub use list::{SnapshotList, VerifySelection, list, verify, verify_with_key};
+pub use list::{SnapshotList, VerifySelection, list, verify};
 pub use push::{PushOutcome, PushRequest, push};
 pub use reader::{SnapshotAccess, SnapshotOrigin};
 pub use rehearsal::{KindCount, Rehearsal, RehearsalReport, RehearsalRequest, rehearse};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::protocol::{Change, FileContent};
 use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotName, SnapshotView, check_file_name};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_node::node::snapshots::bundle::BundleManifest;
 use k3sup_rs_node::node::snapshots::inspect::inspect_copy;

@@ -29,7 +29,6 @@ pub(super) const LOCAL_FILE: &str = "file";
 
 /// The options for finding and decrypting a snapshot.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct SnapshotAccess {
     /// The key that decrypts a bundle.
     pub key: KeySource,

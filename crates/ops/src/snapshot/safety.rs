@@ -2,8 +2,7 @@
 
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::__private::CHANGE_SAFETY_RETENTION;
-use k3sup_rs_cluster::snapshots::CHANGE_SAFETY_BASE;
+use k3sup_rs_cluster::snapshots::{CHANGE_SAFETY_BASE, CHANGE_SAFETY_RETENTION};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::envelope::{Envelope, SafetySnapshot};
 

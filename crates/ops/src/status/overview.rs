@@ -10,7 +10,7 @@ use k3sup_rs_cluster::health::{Aspect, Assessment, ClusterHealth, HealthScope, N
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::{ClusterView, NodeView};
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_runner::reach::InventoryConnector;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -25,7 +25,6 @@ const KUBERNETES_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of a cluster's store and of its Kubernetes.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Overview {
     /// The cluster's name in the inventory.
     pub cluster_name: String,
@@ -44,7 +43,6 @@ pub struct Overview {
 
 /// The state of one server's own API server.
 #[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
 pub struct ApiServerStatus {
     /// The host's name in the inventory.
     pub host: String,

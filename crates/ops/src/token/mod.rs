@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use archive::{archive_path, archived};
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::{Token, files, token};
 use k3sup_rs_core::secret::Secret;

@@ -2,9 +2,9 @@
 
 use std::cell::OnceCell;
 
-use k3sup_rs_ansible::__private::sops::CIPHERTEXT_PREFIX;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_ansible::inventory::sops::CIPHERTEXT_PREFIX;
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;

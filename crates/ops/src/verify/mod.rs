@@ -16,7 +16,7 @@ pub(crate) use endpoints::Endpoints;
 use k3sup_rs_ansible::inventory::{Connection, Host, Inventory};
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::drill;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::quorum;
 use k3sup_rs_runner::reach::InventoryConnector;

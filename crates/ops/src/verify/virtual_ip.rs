@@ -19,7 +19,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The availability of `api_vip` during a drill.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct VirtualIpFailover {
     /// The virtual IP and the port of the API.
     pub address: SocketAddr,

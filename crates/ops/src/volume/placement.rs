@@ -1,7 +1,6 @@
 //! Matches the volumes of a cluster or of a snapshot with the inventory's hosts.
 
-use k3sup_rs_ansible::__private::has_two_names;
-use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_ansible::inventory::{Host, Inventory, has_two_names};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_backup::Contents;
 use k3sup_rs_cluster::layout::{Distribution, Role};

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_volumes::{Backup, BackupChoice, RepositoryReader};
 use serde::Serialize;
@@ -18,7 +18,6 @@ use crate::{Context, units};
 
 /// A request to include volumes in a rehearsal.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct VolumeRehearsalRequest {
     /// The claims, each `namespace/name` or a unique name; all if there are none.
     pub claims: Vec<String>,
@@ -28,7 +27,6 @@ pub struct VolumeRehearsalRequest {
 
 /// The findings about the volumes of a snapshot.
 #[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct VolumeRehearsal {
     /// The volumes whose files were restored and verified.
     pub restored: Vec<RehearsedVolume>,
@@ -40,7 +38,6 @@ pub struct VolumeRehearsal {
 
 /// A volume whose files were restored and verified.
 #[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
 pub struct RehearsedVolume {
     /// The node in whose repository the backup is.
     pub node: String,

@@ -7,8 +7,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
-use k3sup_rs_runner::volumes::__private::skipped_claims;
-use k3sup_rs_runner::volumes::restores_files;
+use k3sup_rs_runner::volumes::{restores_files, skipped_claims};
 use k3sup_rs_volumes::{Backup, BackupChoice, NodeState, Request, Storage, Volume};
 use serde::Serialize;
 
@@ -36,7 +35,6 @@ pub struct VolumeList {
 
 /// A claim's volume and its backups.
 #[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct VolumeReport {
     /// The claim, as `namespace/name`.
     pub claim: String,
@@ -58,7 +56,6 @@ pub struct VolumeReport {
 
 impl VolumeReport {
     /// Describes each backup that does not expire, with the advice for it.
-    #[doc(hidden)]
     pub fn describe_holds(&self) -> impl Iterator<Item = (String, String)> {
         let claim = &self.claim;
         self.last.iter().flat_map(|it| &it.holds).map(move |id| {
@@ -71,7 +68,6 @@ impl VolumeReport {
     }
 
     /// Returns the failure, the warnings and the held backups, as one text each.
-    #[doc(hidden)]
     pub fn describe_problems(&self) -> impl Iterator<Item = String> {
         let holds = self.describe_holds().map(|(fact, advice)| format!("{fact}; {advice}"));
         self.failure.iter().chain(&self.warnings).cloned().chain(holds)

@@ -3,10 +3,9 @@
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::volumes::__private::{skipped_claims, unknown_skipped_claims};
-use k3sup_rs_runner::volumes::restores_files;
+use k3sup_rs_runner::volumes::{restores_files, skipped_claims, unknown_skipped_claims};
 use k3sup_rs_volumes::{BackupChoice, Request, Restoration, RestoreOptions, RestoreResult};
 
 use super::node::{self, NodeSession};
@@ -127,8 +126,7 @@ pub(crate) struct FileRestore<'a> {
 
 impl<'a> FileRestore<'a> {
     fn new(context: &'a Context, inventory: &'a Inventory, choice: BackupChoice) -> Self {
-        let mut options = RestoreOptions::default();
-        options.choice = choice;
+        let options = RestoreOptions { choice, ..RestoreOptions::default() };
         Self { context, inventory, hosts: Vec::new(), options, from: None }
     }
 

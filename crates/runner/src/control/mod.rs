@@ -13,8 +13,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use chrono::{DateTime, FixedOffset, Local, Utc};
-use k3sup_rs_ansible::__private::secret_texts;
 use k3sup_rs_ansible::config::Config;
+use k3sup_rs_ansible::inventory::secret_texts;
 use k3sup_rs_ansible::template::{
     InputTrace, LookupContext, PathMetadata, PluginKind, UrlLookupRequest, UrlTransport,
 };

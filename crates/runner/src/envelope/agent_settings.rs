@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::__private::AgentSetting;
 use k3sup_rs_cluster::k3s::flags;
+use k3sup_rs_cluster::k3s::flags::AgentSetting;
 use k3sup_rs_cluster::layout::{Distribution, Role};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
 use super::Envelope;

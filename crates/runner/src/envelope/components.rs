@@ -3,8 +3,8 @@
 //! The verification of a node cannot notice this: it no longer expects a component that is turned off,
 //! and the rules of kube-proxy keep working until a pod moves.
 
-use k3sup_rs_cluster::__private::Applications;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_cluster::health::Applications;
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
 use crate::Run;

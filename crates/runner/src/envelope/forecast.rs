@@ -8,8 +8,8 @@ use std::sync::Arc;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Play, Playbook};
 use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::__private::Applications;
 use k3sup_rs_cluster::bootstrap::Action;
+use k3sup_rs_cluster::health::Applications;
 use k3sup_rs_cluster::k3s::flags;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{

@@ -5,11 +5,11 @@ mod addons;
 mod arguments;
 pub(super) mod kubelet;
 
-use k3sup_rs_cluster::__private::{Applications, Hazard};
-use k3sup_rs_cluster::health::WorkloadState;
+use k3sup_rs_cluster::health::{Applications, WorkloadState};
 use k3sup_rs_cluster::k3s::flags;
+use k3sup_rs_cluster::k3s::flags::Hazard;
 use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
 use super::components;

@@ -26,7 +26,6 @@ pub(super) struct History {
 
 /// One run of a command that changed a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct OperationRecord {
     /// The run's unique ID.
     pub id: String,

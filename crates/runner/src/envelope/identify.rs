@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule, node_of};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::quorum::quorum;
 

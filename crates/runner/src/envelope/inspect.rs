@@ -13,7 +13,6 @@ use crate::{Job, Run, SurveyPurpose};
 
 /// What the servers record about their cluster.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ClusterRecords {
     /// The cluster's name.
     pub name: Option<String>,

@@ -2,7 +2,7 @@
 
 use k3sup_rs_cluster::bootstrap::Action;
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
 use super::review::ask;

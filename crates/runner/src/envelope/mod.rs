@@ -49,9 +49,9 @@ pub(crate) use inspect::findings;
 pub use inspect::{ClusterRecords, read_records};
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::playbook::Playbook;
-use k3sup_rs_cluster::__private::Applications;
+use k3sup_rs_cluster::health::Applications;
 use k3sup_rs_cluster::safety::SafetyRule;
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 pub(crate) use observation::reads;
 use parking_lot::Mutex;
@@ -60,21 +60,16 @@ pub use spec::OperationSpec;
 pub use supervisor::{Supervisor, supervise};
 
 use self::applied::{AppliedRecord, DigestKey};
-use self::goal::{Expectation, Goal};
+pub use self::goal::Expectation;
+use self::goal::Goal;
 use self::history::History;
 use self::identity::ClusterIdentity;
 use self::observation::Observation;
 use crate::event::{Event, EventSink};
 use crate::hosts::host::HostRun;
 use crate::token::TokenPolicy;
+pub use crate::transaction::conditions::ConditionSettings;
 use crate::{Job, Phase, Run, RunSummary};
-
-/// Items for the other crates of k3sup-rs. They may change in any release.
-#[doc(hidden)]
-pub mod __private {
-    pub use super::goal::Expectation;
-    pub use crate::transaction::conditions::ConditionSettings;
-}
 
 /// One run of a command that changes a cluster.
 pub struct Envelope {
@@ -160,7 +155,6 @@ impl Envelope {
     }
 
     /// Returns the nodes that the command takes out of the cluster.
-    #[doc(hidden)]
     pub fn leaving_nodes(&self) -> impl Iterator<Item = &str> {
         let changes_nodes = self.spec.identity != spec::IdentityPolicy::SameCluster;
         self.subject.as_deref().filter(|_| changes_nodes).into_iter().flat_map(|it| it.split(','))
@@ -188,13 +182,11 @@ impl Envelope {
     }
 
     /// Completes the command's goal.
-    #[doc(hidden)]
     pub fn expect(&self, expectation: Expectation) {
         self.state.lock().expectation = expectation;
     }
 
     /// Returns the line that says what was observed at the end of a successful command.
-    #[doc(hidden)]
     pub fn conclusion(&self) -> Option<String> {
         self.state.lock().conclusion.clone()
     }
@@ -238,7 +230,6 @@ pub trait SafetySnapshot {
     fn save(&self) -> LocalBoxFuture<'_, ()>;
 
     /// Tells the user of the snapshots that outlast the hosts, before an empty cluster is created.
-    #[doc(hidden)]
     fn mention_existing(&self) -> LocalBoxFuture<'_, ()> {
         Box::pin(async {})
     }
@@ -246,7 +237,6 @@ pub trait SafetySnapshot {
 
 /// The part that a run has in an envelope.
 #[derive(Clone, Copy)]
-#[non_exhaustive]
 pub enum Participation<'a> {
     /// The run is the whole command.
     Owner(&'a Envelope, &'a dyn SafetySnapshot),

@@ -94,7 +94,6 @@ impl ChangePlan {
     }
 
     /// Returns whether the plan installs nodes that run no Kubernetes.
-    #[doc(hidden)]
     pub fn installs_only_store(&self) -> bool {
         self.lacks_kubernetes && !self.new_hosts().is_empty()
     }

@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use k3sup_rs_cluster::__private::CHANGE_SAFETY_RETENTION;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_cluster::snapshots::CHANGE_SAFETY_RETENTION;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::goal::Goal;

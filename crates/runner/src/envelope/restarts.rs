@@ -1,7 +1,7 @@
 //! Checks the files and the pods of the nodes that a command restarts, as its [`RestartPolicy`] says.
 
-use k3sup_rs_cluster::__private::KubeletRestart;
 use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_cluster::protocol::KubeletRestart;
 use k3sup_rs_core::error::Failure;
 
 use super::hazards::kubelet;

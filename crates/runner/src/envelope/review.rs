@@ -6,7 +6,7 @@ use std::sync::Arc;
 use k3sup_rs_ansible::inventory::variables::{describe_setting, read_inputs};
 use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_ansible::template::Var;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::RunState as _;
 use serde_json::json;

@@ -11,7 +11,6 @@ use crate::{Phase, RestartKind};
 
 /// The policy of one command for each step of its envelope.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct OperationSpec {
     /// The command, as the user types it.
     pub command: &'static str,

@@ -29,7 +29,6 @@ pub trait Supervisor {
     fn identify<'a>(&'a self, job: Job<'a>) -> LocalBoxFuture<'a, Result<(), Failure>>;
 
     /// Fails if a node that the command restarts would not start again.
-    #[doc(hidden)]
     fn check_restarts(&self) -> Result<(), Failure> {
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use k3sup_rs_cluster::checks::{Check, Finding, Severity};
 use k3sup_rs_cluster::protocol::Read;
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::ExitCode;
 
 use super::history::{History, OperationRecord, format_time};

@@ -1,7 +1,8 @@
 //! Quotes the lines of a log that explain why a service failed.
 
-use k3sup_rs_cluster::__private::{LogCause, check_awaited_mounts, classify};
+use k3sup_rs_cluster::checks::check_awaited_mounts;
 use k3sup_rs_cluster::k3s::log::{failure_message, relevant_lines};
+use k3sup_rs_cluster::k3s::{LogCause, classify};
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::logs::{
     CONTAINERD, component_named_in, containerd_log, mask_credentials, node_writer,

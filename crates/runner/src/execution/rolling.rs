@@ -1,13 +1,13 @@
 //! Implements `order: rolling`: the cluster is observed again before each wave (`serial` batch of
 //! hosts), and [`ServerCondition::rank`] decides which server is next.
 
-use k3sup_rs_cluster::__private::ServerCondition;
 use k3sup_rs_cluster::health::HealthScope;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::rolling;
+use k3sup_rs_cluster::rolling::ServerCondition;
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::__private::Refusal;
+use k3sup_rs_core::advice::Refusal;
 use k3sup_rs_core::error::Failure;
 
 use crate::Run;

@@ -5,14 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use k3sup_rs_cluster::__private::{
-    Applications, ConditionProblem, ConditionState, DrainObstacle, DrainObstacles, KubeletRestart,
-    PodRejection,
-};
-use k3sup_rs_cluster::health::{ClusterObjects, WorkloadCause, WorkloadState};
+use k3sup_rs_cluster::health::{Applications, ClusterObjects, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::{
-    ApiAction, ApiAnswer, ApiQuery, MaintenancePlan, NodeEffect, NodeMetadata, ObjectChange,
-    ObjectChangeKind,
+    ApiAction, ApiAnswer, ApiQuery, ConditionProblem, ConditionState, DrainObstacle,
+    DrainObstacles, KubeletRestart, MaintenancePlan, NodeEffect, NodeMetadata, ObjectChange,
+    ObjectChangeKind, PodRejection,
 };
 
 use super::FakeHost;
@@ -96,13 +93,15 @@ impl FakeApplication {
         Some(match query {
             ApiQuery::Workloads => ApiAnswer::Workloads(self.state()),
             ApiQuery::Applications => {
-                let mut applications = Applications::default();
-                applications.workloads = self.state();
+                let applications =
+                    Applications { workloads: self.state(), ..Applications::default() };
                 ApiAnswer::Applications(applications)
             }
             ApiQuery::ClusterHealth => {
-                let mut objects = ClusterObjects::default();
-                objects.workloads = (!self.is_unreadable).then(|| self.state());
+                let mut objects = ClusterObjects {
+                    workloads: (!self.is_unreadable).then(|| self.state()),
+                    ..ClusterObjects::default()
+                };
                 if self.is_flapping && !self.looks.fetch_add(1, Ordering::Relaxed).is_multiple_of(3)
                 {
                     objects.workloads.iter_mut().flatten().for_each(|it| it.ready_on.clear());

@@ -1,7 +1,6 @@
 //! The answers of a Kubernetes API without any objects.
 
-use k3sup_rs_cluster::__private::Applications;
-use k3sup_rs_cluster::health::ClusterObjects;
+use k3sup_rs_cluster::health::{Applications, ClusterObjects};
 use k3sup_rs_cluster::protocol::{
     ApiAnswer, ApiBody, ApiError, ApiQuery, Change, MaintenancePlan, ManifestReport, ReadResult,
 };
@@ -20,8 +19,8 @@ fn answer(query: &ApiQuery) -> ReadResult {
         ApiQuery::Workloads => ApiAnswer::Workloads(Vec::new()),
         ApiQuery::Applications => ApiAnswer::Applications(Applications::default()),
         ApiQuery::ClusterHealth => {
-            let mut objects = ClusterObjects::default();
-            objects.workloads = Some(Vec::new());
+            let objects =
+                ClusterObjects { workloads: Some(Vec::new()), ..ClusterObjects::default() };
             ApiAnswer::Health(objects.into())
         }
         ApiQuery::ManifestSet(_) => ApiAnswer::Manifests(ManifestReport::default()),

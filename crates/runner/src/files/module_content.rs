@@ -5,11 +5,12 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use k3sup_rs_ansible::__private::{FORMER_VALUES, file_error};
 use k3sup_rs_ansible::modules;
-use k3sup_rs_ansible::modules::{LocalTree, ModuleInput, TreeFile, split_script_line};
+use k3sup_rs_ansible::modules::{
+    FORMER_VALUES, LocalTree, ModuleInput, TreeFile, split_script_line,
+};
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::template::{Encoding, Syntax, TemplateError, TemplateFile, Vars};
+use k3sup_rs_ansible::template::{Encoding, Syntax, TemplateError, TemplateFile, Vars, file_error};
 use k3sup_rs_core::vault::is_encrypted;
 use serde_json::Value as Json;
 

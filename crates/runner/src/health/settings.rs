@@ -16,9 +16,11 @@ pub(super) fn is_contacted(role: Option<Role>, scope: HealthScope) -> bool {
 /// Returns the facts that are known before any node is asked.
 pub(super) fn configured_facts(run: &Run<'_>, scope: HealthScope) -> HealthFacts {
     let nodes = run.fleet.hosts.iter().filter(|it| is_contacted(it.role, HealthScope::Full));
-    let mut facts = HealthFacts::default();
-    facts.scope = scope;
-    facts.hosts = nodes.map(|host| configured_host(run, host, scope)).collect();
+    let mut facts = HealthFacts {
+        scope,
+        hosts: nodes.map(|host| configured_host(run, host, scope)).collect(),
+        ..HealthFacts::default()
+    };
     if let Some(server) = run.hosts.iter().find(|it| it.is_server() && it.facts().is_some()) {
         facts.settings = health_settings(run, server);
         // K3s's agents get this setting from the servers.
@@ -61,15 +63,17 @@ fn health_settings(run: &Run<'_>, server: &HostRun) -> HealthSettings {
     let holds =
         |condition: &str| run.context.engine.condition(condition, &server.fleet.vars) == Ok(true);
     let is_none = |key| node_setting(run, server, key).as_deref() == Some("none");
-    let mut settings = HealthSettings::default();
-    settings.distribution = run.fleet.distribution;
-    settings.overlay_port = crate::survey::inspection::overlay_port(run);
-    settings.domain =
-        node_setting(run, server, "cluster-domain").unwrap_or_else(|| "cluster.local".into());
-    settings.skips_leader_election = ["kube-controller-manager-arg", "kube-scheduler-arg"]
-        .into_iter()
-        .filter_map(|key| node_setting(run, server, key))
-        .any(|arguments| arguments.contains("leader-elect=false"));
+    let mut settings = HealthSettings {
+        distribution: run.fleet.distribution,
+        overlay_port: crate::survey::inspection::overlay_port(run),
+        domain: node_setting(run, server, "cluster-domain")
+            .unwrap_or_else(|| "cluster.local".into()),
+        skips_leader_election: ["kube-controller-manager-arg", "kube-scheduler-arg"]
+            .into_iter()
+            .filter_map(|key| node_setting(run, server, key))
+            .any(|arguments| arguments.contains("leader-elect=false")),
+        ..HealthSettings::default()
+    };
     match run.fleet.distribution {
         Distribution::K3s => {
             settings.has_custom_network = is_none("flannel-backend");

@@ -2,7 +2,7 @@
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::safety::SafetyRule;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::Phase;

@@ -3,9 +3,9 @@
 //! A rollback would come too late for the images that such a kubelet deletes.
 
 use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, Read, ReadResult};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_kube::__private::part_of;
+use k3sup_rs_kube::workloads::part_of;
 
 use crate::Run;
 use crate::survey::components::kubelet_settings;

@@ -47,7 +47,6 @@ use crate::workloads::{plan_rollout, prepare_workloads};
 /// A step that reads or checks the cluster before a playbook runs. No phase changes a host. They
 /// run in the order of this list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Phase {
     /// Reads the state of all servers, targeted or not. Refuses hosts that are not what the
     /// inventory says, and settings that must be equal on the servers but differ.

@@ -1,7 +1,7 @@
 //! Refuses changes of `server_role` during which no server would run the API, or none the store.
 
 use k3sup_rs_cluster::layout::ServerComponents;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
 use crate::Run;

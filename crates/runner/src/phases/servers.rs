@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use k3sup_rs_ansible::playbook::{Play, Playbook};
 use k3sup_rs_cluster::fence::Fence;
 use k3sup_rs_cluster::protocol::ReadResult;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
 use super::{Phase, has_phase, no_plays, run_phases};

@@ -200,11 +200,13 @@ fn virtual_ip_host<'s>(run: &'s Run<'_>, entry: &'s FleetHost) -> VirtualIpHost<
     let variable = |expression: &str| eval_host_var(engine, vars, expression);
     let node_ip = run.cluster.locations.get(name).map(|location| location.node_ip.clone());
     let node_ip = node_ip.unwrap_or_else(|| configured_address(engine, name, vars));
-    let mut host = VirtualIpHost::default();
-    host.name = name;
-    host.setting = variable("api_vip");
-    host.router_id = variable("api_vip_router_id").and_then(|id| id.parse().ok());
-    host.address = parse_address(&node_ip);
+    let mut host = VirtualIpHost {
+        name,
+        setting: variable("api_vip"),
+        router_id: variable("api_vip_router_id").and_then(|id| id.parse().ok()),
+        address: parse_address(&node_ip),
+        ..VirtualIpHost::default()
+    };
     for key in ["ansible_host", "loadbalancer_vip"] {
         host.reserved.extend(variable(key).and_then(|it| Some((key, parse_address(&it)?))));
     }

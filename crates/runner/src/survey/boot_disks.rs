@@ -6,8 +6,8 @@ use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_cluster::checks::HostInspection;
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
-use k3sup_rs_core::__private::local_mounts::DeclaredMount;
 use k3sup_rs_core::fs::fstab;
+use k3sup_rs_core::fs::local_mounts::DeclaredMount;
 
 use super::reader::Reader;
 use super::used_mounts;

@@ -1,6 +1,6 @@
 //! Reads the settings that the inventory gives the Kubernetes components of a host.
 
-use k3sup_rs_cluster::__private::ComponentSettings;
+use k3sup_rs_cluster::k3s::ComponentSettings;
 use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::{Map, Value as Json, json};
 

@@ -1,7 +1,6 @@
 //! Finds the drop-in files on a host that replace settings of the inventory.
 
-use k3sup_rs_cluster::__private::is_skipped_drop_in;
-use k3sup_rs_cluster::layout::{Distribution, Layout};
+use k3sup_rs_cluster::layout::{Distribution, Layout, is_skipped_drop_in};
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::Value as Json;

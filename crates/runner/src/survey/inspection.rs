@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use k3sup_rs_ansible::modules::HostState;
-use k3sup_rs_cluster::__private::{LINK_SCRIPT, LinkInspection};
-use k3sup_rs_cluster::checks::NetworkTopology;
-use k3sup_rs_cluster::checks::{FileFault, FileKind, HostInspection, Inspections};
+use k3sup_rs_cluster::checks::{
+    FileFault, FileKind, HostInspection, Inspections, LINK_SCRIPT, LinkInspection, NetworkTopology,
+};
 use k3sup_rs_cluster::decisions::credentials::{FileStatus, is_passwd_modified};
 use k3sup_rs_cluster::layout::{Layout, Role, external_installation};
 use k3sup_rs_cluster::protocol::{HostAnswer, HostErrorKind, HostQuery, Read, ReadResult};

@@ -18,7 +18,7 @@ use k3sup_rs_cluster::k3s::token::short_hash;
 use k3sup_rs_cluster::layout::{Layout, Role, external_installation};
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::view::DiskView;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;

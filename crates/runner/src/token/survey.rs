@@ -1,13 +1,12 @@
 //! Determines a cluster's token from its servers' files. Performs no I/O.
 
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
 
 /// The evidence about a cluster's token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum TokenState {
     /// Every server was inspected, and none belongs to a cluster.
     #[default]
@@ -22,7 +21,6 @@ pub enum TokenState {
 
 /// The tokens on a cluster's servers.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct TokenSurvey {
     /// The conclusion.
     pub state: TokenState,

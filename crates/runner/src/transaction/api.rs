@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::__private::Applications;
-use k3sup_rs_cluster::health::WorkloadState;
+use k3sup_rs_cluster::health::{Applications, WorkloadState};
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiError, ApiQuery, Change, ChangeResult, KubernetesApi, Read, ReadResult,
 };

@@ -4,10 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use k3sup_rs_cluster::__private::Applications;
-use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
+use k3sup_rs_cluster::health::{Applications, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::ApiError;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::judge::{BASELINE_TIMEOUT, POLL_INTERVAL};

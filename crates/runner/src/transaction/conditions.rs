@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
-use k3sup_rs_cluster::__private::{
-    ConditionProblem, ConditionRequest, ConditionState, ObjectCondition,
+use k3sup_rs_cluster::protocol::{
+    ApiAnswer, ApiError, ApiQuery, ConditionProblem, ConditionRequest, ConditionState,
+    ObjectCondition,
 };
-use k3sup_rs_cluster::protocol::{ApiAnswer, ApiError, ApiQuery};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::json;

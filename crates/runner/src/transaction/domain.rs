@@ -2,7 +2,7 @@
 //! after the run, so no verification could notice the harm.
 
 use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::Value as Json;

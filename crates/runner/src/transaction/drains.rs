@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_ansible::__private::drain_timeout_ms;
+use k3sup_rs_ansible::modules::drain_timeout_ms;
 use k3sup_rs_ansible::template::{Engine, Vars};
-use k3sup_rs_cluster::__private::{DrainObstacle, DrainObstacles, MovingHostPath};
 use k3sup_rs_cluster::protocol::{
-    ApiAction, ApiAnswer, ApiQuery, Change, DrainOptions, Maintenance, PathKind, Read, ReadResult,
+    ApiAction, ApiAnswer, ApiQuery, Change, DrainObstacle, DrainObstacles, DrainOptions,
+    Maintenance, MovingHostPath, PathKind, Read, ReadResult,
 };
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiQuery, NodeEffect, NodeMetadata};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::judge::{self, Rejection, Subject, Verified};

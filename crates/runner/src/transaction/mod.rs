@@ -53,11 +53,12 @@ pub(crate) use driver::drive;
 use futures::future::LocalBoxFuture;
 pub(crate) use judge::{POLL_INTERVAL, workload_timeout};
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_cluster::__private::DrainObstacle;
 use k3sup_rs_cluster::health::ClusterHealth;
 use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_cluster::protocol::{ApiAction, Change, NodeMetadata, Read, ReadResult};
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_cluster::protocol::{
+    ApiAction, Change, DrainObstacle, NodeMetadata, Read, ReadResult,
+};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 pub(crate) use rollout::after_play;
 

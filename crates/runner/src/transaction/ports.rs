@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use k3sup_rs_cluster::__private::Applications;
-use k3sup_rs_cluster::health::{HealthProbe, HealthProbeResult, WorkloadState};
+use k3sup_rs_cluster::health::{Applications, HealthProbe, HealthProbeResult, WorkloadState};
 use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, ReadResult};
 use k3sup_rs_core::error::Failure;
 

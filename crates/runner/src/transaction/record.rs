@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_cluster::__private::lacks_kubelet;
 use k3sup_rs_cluster::checks::Severity;
-use k3sup_rs_cluster::health::{Aspect, Assessment, ClusterHealth, WorkloadState};
+use k3sup_rs_cluster::health::{Aspect, Assessment, ClusterHealth, WorkloadState, lacks_kubelet};
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{ApiBody, NodeMetadata, Read};
 use serde::{Deserialize, Serialize};

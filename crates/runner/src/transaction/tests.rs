@@ -26,9 +26,7 @@ fn web(fields: &Json) -> Vec<WorkloadState> {
 }
 
 fn health(fields: &Json) -> ClusterHealth {
-    let mut health = ClusterHealth::default();
-    health.workloads = Some(web(fields));
-    health
+    ClusterHealth { workloads: Some(web(fields)), ..ClusterHealth::default() }
 }
 
 /// Returns the second at which a verification ends, and how.

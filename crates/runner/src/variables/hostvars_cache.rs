@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};
 
-use k3sup_rs_ansible::__private::GIVEN_FACTS;
+use k3sup_rs_ansible::inventory::variables::GIVEN_FACTS;
 use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
 use k3sup_rs_cluster::layout::Role;

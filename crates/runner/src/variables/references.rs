@@ -49,7 +49,6 @@ impl Run<'_> {
                         pending.extend(task.read_file(&name, &mut files).unwrap_or_default());
                     }
                 }
-                _ => {}
             }
             definitions.dedup_by_key(|var| var.map(std::ptr::from_ref));
             for definition in definitions {

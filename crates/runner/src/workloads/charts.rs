@@ -1,6 +1,6 @@
 //! The entries of the variable `charts`.
 
-use k3sup_rs_ansible::__private::sops;
+use k3sup_rs_ansible::inventory::sops;
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_core::yaml;
 use serde::Deserialize;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::__private::secret_items;
+use k3sup_rs_ansible::inventory::variables::secret_items;
 use k3sup_rs_ansible::template::{Engine, RenderedText, Var, Vars, detection};
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::secret::Secret;

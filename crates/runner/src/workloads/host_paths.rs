@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::protocol::Manifest;
-use k3sup_rs_kube::__private::{items, pod_spec};
+use k3sup_rs_kube::json::items;
+use k3sup_rs_kube::manifests::pod_spec;
 use serde_json::Value as Json;
 
 const HOSTNAME: &str = "kubernetes.io/hostname";

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::__private::sops;
+use k3sup_rs_ansible::inventory::sops;
 use k3sup_rs_ansible::template::{Engine, RenderedText, Vars, detection};
 use k3sup_rs_cluster::protocol::{ApiBody, EmptySource, Manifest, ManifestSet};
 use k3sup_rs_core::yaml;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::__private::{file_error, sops};
-use k3sup_rs_ansible::template::{Engine, RenderedText, Vars};
+use k3sup_rs_ansible::inventory::sops;
+use k3sup_rs_ansible::template::{Engine, RenderedText, Vars, file_error};
 use k3sup_rs_core::fs::expand_home;
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::vault::is_encrypted;

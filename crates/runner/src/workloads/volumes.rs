@@ -20,41 +20,32 @@ use super::programs::{given_program, go_architecture};
 use crate::Run;
 use crate::transaction::{self, api};
 use crate::waiter::Waiter;
+pub use crate::workloads::files::{files_for_restic, writes_file};
 
-/// Items for the other crates of k3sup-rs. They may change in any release.
-#[doc(hidden)]
-pub mod __private {
-    use k3sup_rs_ansible::template::{Engine, Vars};
-    use k3sup_rs_distribution::settings::eval_host_var;
-    use k3sup_rs_volumes::Volume;
+/// Returns the claims in a host's `volume_restore_except`.
+pub fn skipped_claims(engine: &Engine, vars: &Vars) -> Vec<String> {
+    let claims = eval_host_var(engine, vars, "volume_restore_except").unwrap_or_default();
+    claims.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect()
+}
 
-    pub use crate::workloads::files::{files_for_restic, writes_file};
-
-    /// Returns the claims in a host's `volume_restore_except`.
-    pub fn skipped_claims(engine: &Engine, vars: &Vars) -> Vec<String> {
-        let claims = eval_host_var(engine, vars, "volume_restore_except").unwrap_or_default();
-        claims.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect()
-    }
-
-    /// Returns a warning for each name in the `volume_restore_except` of `hosts` that none of `volumes` has.
-    pub fn unknown_skipped_claims<'a>(
-        engine: &Engine,
-        hosts: impl Iterator<Item = &'a Vars>,
-        volumes: &[Volume],
-    ) -> Vec<String> {
-        let names: std::collections::BTreeSet<_> =
-            hosts.flat_map(|vars| skipped_claims(engine, vars)).collect();
-        let local = volumes.iter().filter(|it| it.is_local_and_bound());
-        let claims: Vec<_> = local.map(|it| it.claim.as_str()).collect();
-        let unknown = names.iter().filter(|name| !claims.contains(&name.as_str()));
-        let describe = |name| {
-            format!(
-                "`volume_restore_except` names {name}, which is none of the claims to restore ({}), so it has no effect",
-                if claims.is_empty() { "there are none".to_owned() } else { claims.join(", ") }
-            )
-        };
-        unknown.map(describe).collect()
-    }
+/// Returns a warning for each name in the `volume_restore_except` of `hosts` that none of `volumes` has.
+pub fn unknown_skipped_claims<'a>(
+    engine: &Engine,
+    hosts: impl Iterator<Item = &'a Vars>,
+    volumes: &[Volume],
+) -> Vec<String> {
+    let names: std::collections::BTreeSet<_> =
+        hosts.flat_map(|vars| skipped_claims(engine, vars)).collect();
+    let local = volumes.iter().filter(|it| it.is_local_and_bound());
+    let claims: Vec<_> = local.map(|it| it.claim.as_str()).collect();
+    let unknown = names.iter().filter(|name| !claims.contains(&name.as_str()));
+    let describe = |name| {
+        format!(
+            "`volume_restore_except` names {name}, which is none of the claims to restore ({}), so it has no effect",
+            if claims.is_empty() { "there are none".to_owned() } else { claims.join(", ") }
+        )
+    };
+    unknown.map(describe).collect()
 }
 
 /// The variable with the hosts whose volumes are restored only after the repairs.
@@ -284,7 +275,7 @@ async fn request_restores(
         }
     };
     let vars = run.fleet.hosts.iter().map(|it| &it.vars);
-    for warning in __private::unknown_skipped_claims(&run.context.engine, vars, &all) {
+    for warning in unknown_skipped_claims(&run.context.engine, vars, &all) {
         run.context.warn(warning);
     }
     for (host, config) in hosts {
@@ -294,8 +285,7 @@ async fn request_restores(
         });
         let mut options = RestoreOptions::default();
         let vars = run.fleet.hosts.iter().filter(|it| it.name == host).map(|it| &it.vars);
-        options.skipped =
-            vars.flat_map(|it| __private::skipped_claims(&run.context.engine, it)).collect();
+        options.skipped = vars.flat_map(|it| skipped_claims(&run.context.engine, it)).collect();
         let request = json!((config, Request::Restore(own, options)));
         set_variable(run, host, "k3sup_volume_restore", secret_text(&request));
     }

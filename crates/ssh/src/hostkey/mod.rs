@@ -216,15 +216,6 @@ impl HostKeys {
         }
     }
 
-    /// Returns the key types to request first, so that the server presents a key that can be
-    /// verified.
-    ///
-    /// # Errors
-    /// Returns an error if a file cannot be read.
-    pub fn key_preferences(&self, host: &str, port: u16) -> Result<KeyPreferences, RemoteError> {
-        Ok(KeyPreferences::of(&self.read(host)?, host, port))
-    }
-
     /// Returns the file in which the user should record a key.
     fn file_for_hint(&self) -> String {
         let file = self.learn_into.as_ref().or(self.files.first());

@@ -7,8 +7,6 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 
-#[doc(hidden)]
-pub use crate::compat::raft_api::*;
 use crate::store::types::{ClusterId, Command, LeaseId, MemberId, MemberRecord, Outcome};
 
 /// A command that was committed and applied on this member.

@@ -108,9 +108,6 @@ pub(crate) fn observe_duration<T>(observer: Option<&Observer>, operation: impl F
 }
 
 impl RaftOptions {
-    /// etcd 3.6's default of `--snapshot-count`.
-    pub const SNAPSHOT_COUNT: u64 = 10_000;
-
     /// Builds the openraft configuration.
     pub(crate) fn raft_config(&self) -> Result<Config, ConfigError> {
         let Timing { heartbeat_ms, election_ms } = self.timing;

@@ -43,6 +43,3 @@ pub use net::link::fetch_cluster_info;
 pub use net::traffic::{Traffic, TrafficDirection};
 pub use net::wire::ClusterInfo;
 pub use node::RaftNode;
-
-#[doc(hidden)]
-pub use crate::compat::raft::*;

@@ -19,8 +19,6 @@ use super::machine::RaftMetadata;
 use super::snapshot::{SnapshotStore, snapshot_file_name};
 use super::types::{MemberNode, Membership, Payload, StoredMembership, Vote};
 use super::{entry, snapfile};
-#[doc(hidden)]
-pub use crate::compat::raft_reset::*;
 use crate::store::codec;
 use crate::store::snapshot::SnapshotReader;
 use crate::store::state::State;

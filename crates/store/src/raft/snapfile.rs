@@ -12,8 +12,6 @@ use bytes::{Buf, Bytes};
 use super::entry::log_id;
 use super::machine::RaftMetadata;
 use super::types::SnapshotMeta;
-#[doc(hidden)]
-pub use crate::compat::raft_snapfile::*;
 use crate::store::snapshot::{SnapshotHeader, SnapshotInfo, SnapshotReader, SnapshotWriter};
 use crate::store::state::{Export, Import, Record, State, StateChecker, StateSummary};
 use crate::store::types::{ClusterId, MemberId};

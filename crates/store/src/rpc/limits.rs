@@ -8,9 +8,6 @@ use k3sup_rs_core::limits::{GRPC_OVERHEAD_BYTES, REQUEST_BYTES_MAX, TXN_OPS_MAX}
 /// maximum peer frame ([`crate::store::wal::PAYLOAD_BYTES_MAX`]).
 pub const REQUEST_BYTES_CEILING: usize = 16 * 1024 * 1024;
 
-/// The maximum request size that etcd recommends (`server/etcdserver/server.go`).
-pub const REQUEST_BYTES_ADVISED: usize = 10 * 1024 * 1024;
-
 /// The default limit on streams per connection. A Kubernetes API server keeps hundreds of watches
 /// on one connection.
 const STREAMS_DEFAULT: u32 = 16 * 1024;

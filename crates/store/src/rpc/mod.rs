@@ -43,9 +43,6 @@ pub use gateway::HttpAccess;
 pub use limits::Limits;
 pub use server::{ApiScope, ClientListener, serve};
 
-#[doc(hidden)]
-pub use crate::compat::rpc::*;
-
 #[cfg(test)]
 mod tests;
 

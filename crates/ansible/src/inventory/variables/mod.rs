@@ -31,17 +31,18 @@ mod usage;
 
 pub(crate) use catalog::default_value;
 pub(super) use definitions::Definitions;
+pub use facts::GIVEN_FACTS;
 pub use host::validation_problem;
-#[doc(hidden)]
 pub use inputs::{
     InputKind, InventoryInput, SettingDescription, describe_setting, ignoring_cause,
     intended_setting, read_inputs,
 };
 pub(crate) use labels::is_reserved_label;
+pub use node_settings::intended_value;
 pub use outline::{InventoryOutline, OutlineHost};
 pub use schema::{SchemaSubject, json_schema};
 pub(super) use stages::normalize_inventory;
-pub use stages::{Completion, complete};
+pub use stages::{Completion, complete, secret_items};
 pub use syntax::check_duration;
 pub(super) use usage::{is_node_setting, warn_about_unused};
 

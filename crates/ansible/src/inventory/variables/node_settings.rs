@@ -1,8 +1,7 @@
 //! Normalizes a node's own settings: `config`, and its counterparts in k3s-ansible inventories.
 
-use k3sup_rs_cluster::__private::PACKAGED_COMPONENTS;
 use k3sup_rs_cluster::k3s::flags::{self, K3sFlagType};
-use k3sup_rs_cluster::k3s::installed;
+use k3sup_rs_cluster::k3s::{PACKAGED_COMPONENTS, installed};
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::yaml::{SourcePosition, did_you_mean};
 use serde_json::{Map, Value as Json};

@@ -3,8 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_cluster::__private::K3S_ONLY;
-use k3sup_rs_cluster::k3s::flags;
+use k3sup_rs_cluster::k3s::{K3S_ONLY, flags};
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition, did_you_mean, edit_distance};
 use serde_json::Value as Json;

@@ -7,7 +7,6 @@ use crate::layout::{Distribution, Role};
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum K3sFlagType {
     /// A boolean, which takes no separate value on a command line.
     Switch,
@@ -56,7 +55,6 @@ pub(super) enum FlagStatus {
 /// A setting of the servers that an agent fetches when it starts, and then keeps (k3s
 /// `pkg/agent/config/config.go`, `get`).
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct AgentSetting {
     /// The only distribution whose agents depend on it, or `None` for both.
     pub distribution: Option<Distribution>,
@@ -111,7 +109,6 @@ pub enum Hazard {
 
 /// A flag of K3s, which is also a key of its configuration file.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct K3sFlag {
     /// The name, without leading dashes.
     pub name: &'static str,
@@ -132,10 +129,8 @@ pub struct K3sFlag {
     pub(crate) env: Option<&'static str>,
     pub(crate) is_on_by_default: bool,
     /// Whether agents must restart for a new value.
-    #[doc(hidden)]
     pub for_agents: Option<AgentSetting>,
     /// What `up` must rule out before it applies a new value.
-    #[doc(hidden)]
     pub hazard: Option<Hazard>,
 }
 

@@ -105,7 +105,6 @@ impl K3sInstallation {
     }
 
     /// Returns whether the server has a separate token for agents.
-    #[doc(hidden)]
     pub fn has_agent_token(&self) -> bool {
         self.setting("agent-token").or(self.setting("agent-token-file")).is_some()
     }

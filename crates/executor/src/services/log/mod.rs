@@ -20,9 +20,11 @@ const SYSLOG_FILE: &str = "/var/log/messages";
 impl ServiceManager {
     /// Reads lines of a log. A log that does not exist is empty.
     pub(crate) async fn log_page(&self, query: LogQuery) -> HostResult<LogPage> {
-        let mut page = LogPage::default();
-        page.now_unix_us = chrono::Utc::now().timestamp_micros();
-        page.end = query.after.clone().unwrap_or_default();
+        let page = LogPage {
+            now_unix_us: chrono::Utc::now().timestamp_micros(),
+            end: query.after.clone().unwrap_or_default(),
+            ..LogPage::default()
+        };
         let (path, syslog_tag) = match &query.source {
             LogSource::File(path) => (PathBuf::from(path), None),
             LogSource::Service(name) => {
@@ -37,7 +39,6 @@ impl ServiceManager {
                     _ => (own_file, None),
                 }
             }
-            _ => return Err(HostError::other("this kind of log is not supported")),
         };
         blocking(move || {
             file::read(&path, syslog_tag.as_deref(), &query, page)

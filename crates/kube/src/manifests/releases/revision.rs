@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use k3sup_rs_cluster::protocol::{ApiError, HelmRelease};
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use serde_json::Value as Json;
 
 use super::helm::{Helm, Output, parse};

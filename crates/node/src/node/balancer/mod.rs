@@ -23,9 +23,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-#[doc(hidden)]
-pub use crate::compat::node_balancer::*;
-
 /// The timeout for dialing a server.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 

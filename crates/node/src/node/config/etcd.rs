@@ -7,9 +7,6 @@ use k3sup_rs_cluster::snapshots::schedule::parse_duration;
 use k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
 use k3sup_rs_store::rpc::Limits;
 
-#[doc(hidden)]
-pub use crate::compat::node_config_etcd::*;
-
 /// The maximum election timeout, as in etcd (`server/embed/config.go`, `maxElectionMs`).
 const ELECTION_MS_MAX: u64 = 50_000;
 

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_cluster::__private::is_skipped_drop_in;
+use k3sup_rs_cluster::layout::is_skipped_drop_in;
 use k3sup_rs_core::yaml;
 use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value, did_you_mean};
 

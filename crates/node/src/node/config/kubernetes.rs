@@ -43,7 +43,6 @@ pub struct KubernetesConfig {
 
 /// The networks and names that all nodes of a cluster share.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ClusterNetwork {
     /// The network of the pods.
     pub cluster_cidr: String,

@@ -30,13 +30,11 @@ use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml;
 pub use kubernetes::{ClusterNetwork, KubernetesConfig};
 pub use parse::ServerUrl;
+pub use record::NodeArguments;
 pub use registries::Registries;
 pub use schema::NodeCommand;
 pub use snapshots::{S3Config, SnapshotConfig};
 pub use source::ConfigValues;
-
-#[doc(hidden)]
-pub use crate::compat::node_config::*;
 
 /// An invalid configuration, with all error messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,7 +1,5 @@
 //! The tables of supported flags, and of the K3s flags that this node lacks.
 
-#[doc(hidden)]
-pub use crate::compat::node_config_schema::*;
 /// The kind of value that a flag takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeFlagKind {
@@ -201,7 +199,7 @@ pub fn kubernetes_flags() -> impl Iterator<Item = &'static NodeFlag> {
 
 /// The flags of `k3s server` and `k3s agent` that this node lacks. They are rejected by name, so
 /// that a configuration that relies on one is not silently accepted.
-pub const K3S_ONLY: &[&str] = k3sup_rs_cluster::__private::K3S_ONLY;
+pub const K3S_ONLY: &[&str] = k3sup_rs_cluster::k3s::K3S_ONLY;
 
 /// Returns the keys that are valid only in a server's file.
 pub fn server_keys() -> impl Iterator<Item = &'static str> {

@@ -8,8 +8,6 @@ use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml::SourcePosition;
 
 use super::schema::{FLAGS, NodeCommand, NodeFlag, NodeFlagKind};
-#[doc(hidden)]
-pub use crate::compat::node_config_source::*;
 
 /// The origin of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -29,9 +29,6 @@ pub use status::{DatabaseStatus, status};
 pub(crate) use summary::summarize;
 pub(crate) use write::write;
 
-#[doc(hidden)]
-pub use crate::compat::node_database::*;
-
 /// The alignment of an etcd database. A snapshot has a SHA-256 appended after it (etcd
 /// `etcdutl/snapshot/v3_snapshot.go`).
 const ALIGN: u64 = 512;

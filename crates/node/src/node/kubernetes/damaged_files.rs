@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use k3sup_rs_cluster::__private::is_bolt_error;
+use k3sup_rs_cluster::checks::is_bolt_error;
 use serde::de::IgnoredAny;
 
 use super::containerd::{self, STATE_DIR};

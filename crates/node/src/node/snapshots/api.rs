@@ -8,8 +8,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
 use super::manager::{SnapshotManager, SnapshotManagerError, SnapshotOptions, SnapshotOutcome};
-#[doc(hidden)]
-pub use crate::compat::node_snapshots_api::*;
 use crate::node::config::S3Config;
 
 /// A snapshot request.

@@ -19,8 +19,6 @@ use k3sup_rs_core::secret::Secret;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-#[doc(hidden)]
-pub use crate::compat::node_snapshots_bundle::*;
 use crate::node::wire::WireSecret;
 
 /// The work factors of scrypt, as in age's reference implementation. The crate would derive both from

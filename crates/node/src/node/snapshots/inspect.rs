@@ -18,8 +18,6 @@ use zip::ZipArchive;
 
 use super::super::database::{self, HashCheck};
 use super::super::records::{ClusterSettingsRecord, SETTINGS, unix_now};
-#[doc(hidden)]
-pub use crate::compat::node_snapshots_inspect::*;
 
 /// The first bytes of a zip archive.
 const ZIP_MAGIC: [u8; 4] = *b"PK\x03\x04";

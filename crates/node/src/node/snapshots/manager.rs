@@ -13,9 +13,8 @@ use k3sup_rs_cluster::snapshots::{
     ServerSnapshotStatus, SnapshotName, SnapshotView, check_base, check_file_name,
     expired_snapshots,
 };
-use k3sup_rs_core::__private::local_mounts;
 use k3sup_rs_core::error::chain;
-use k3sup_rs_core::fs::{create_private_dir, parent, remove_file, sync_dir};
+use k3sup_rs_core::fs::{create_private_dir, local_mounts, parent, remove_file, sync_dir};
 use k3sup_rs_store::raft::api::RaftStatus;
 use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::ClusterId;
@@ -26,8 +25,6 @@ use super::inspect::read_metadata;
 use super::read_recorded_metadata;
 use super::s3::{Bucket, S3Error};
 use super::take::SnapshotJob;
-#[doc(hidden)]
-pub use crate::compat::node_snapshots_manager::*;
 use crate::node::config::{S3Config, SnapshotConfig};
 use crate::node::identity::DataDir;
 use crate::node::records::unix_now;

@@ -23,9 +23,6 @@ use std::path::Path;
 
 use k3sup_rs_cluster::snapshots::SnapshotView;
 
-#[doc(hidden)]
-pub use crate::compat::node_snapshots::*;
-
 /// The maximum size of a snapshot's metadata file, in bytes.
 const METADATA_BYTES_MAX: u64 = 64 * 1024;
 

@@ -22,7 +22,6 @@ use crate::node::records::ClusterSettingsRecord;
 
 /// The state of the cluster's Kubernetes keys. It contains no secret.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct KubernetesKeysStatus {
     /// The names of the keys that decrypt Secrets. The first one encrypts them.
     pub encryption_keys: Vec<String>,

@@ -25,8 +25,6 @@ use super::super::secrets;
 use super::super::wire::{WireAuthorities, WireSecret};
 use super::kubernetes_keys;
 use super::routes::SupervisorError;
-#[doc(hidden)]
-pub use crate::compat::node_supervisor_rotation::*;
 
 /// The timeout of a request to another server, which may be busy starting Kubernetes.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);

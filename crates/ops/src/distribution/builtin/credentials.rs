@@ -5,7 +5,7 @@
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;

@@ -2,16 +2,15 @@
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_node::node::supervisor::kubernetes_keys::KubernetesKeysStatus;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::{Builtin, key_rotation};
-use crate::Context;
 use crate::distribution::encryption::Encryption;
-use crate::kubernetes;
 use crate::secrets_encrypt::{EncryptionChange, EncryptionState, stored};
+use crate::{Context, kubernetes};
 
 #[async_trait(?Send)]
 impl Encryption for Builtin {

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_kube::{Client, credentials, escape};
 use k3sup_rs_node::node::supervisor::kubernetes_keys::KubernetesKeysStatus;

@@ -5,13 +5,13 @@
 //! has moved to such a directory.
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::__private::has_extra;
+use k3sup_rs_ansible::inventory::has_extra;
 use k3sup_rs_ansible::template::Vars;
 use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, backup_dir_name};
 use k3sup_rs_cluster::protocol::{ApiAction, Change, CommandSpec, Read};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::snapshots::SnapshotView;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::TlsDirectory;
 use k3sup_rs_runner::NodeLocation;

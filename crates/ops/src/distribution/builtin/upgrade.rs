@@ -3,10 +3,9 @@
 use std::path::Path;
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::__private::has_extra;
-use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_ansible::inventory::{Inventory, has_extra};
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_builtin::__private::current_release_path;
+use k3sup_rs_builtin::current_release_path;
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
 use k3sup_rs_core::error::{ExitCode, Failure};

@@ -3,8 +3,7 @@
 use std::path::Path;
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::__private::has_extra;
-use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_ansible::inventory::{Inventory, has_extra};
 use k3sup_rs_ansible::template::{Engine, TemplateError, Var};
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::rolling::skew;

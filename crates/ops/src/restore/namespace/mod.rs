@@ -9,7 +9,7 @@ mod volumes;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_backup::namespace::{self, Action, Plan, Scope};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_kube::Client;
 

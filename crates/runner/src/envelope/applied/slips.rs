@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_ansible::__private::intended_value;
 use k3sup_rs_ansible::inventory::variables::{
-    InputKind, describe_setting, ignoring_cause, intended_setting,
+    InputKind, describe_setting, ignoring_cause, intended_setting, intended_value,
 };
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::yaml::did_you_mean;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::__private::Rollout;
-use k3sup_rs_core::__private::Remedy;
-use k3sup_rs_kube::__private::PACKAGED_DNS;
+use k3sup_rs_cluster::health::Rollout;
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_kube::rollouts::PACKAGED_DNS;
 
 /// Splits `Kind namespace/name` into its three parts.
 fn split(object: &str) -> (&str, &str, &str) {
@@ -95,8 +95,7 @@ mod tests {
 
     #[test]
     fn a_manifest_is_not_blamed_for_an_idle_controller() {
-        let mut rollout = Rollout::default();
-        rollout.is_unobserved = true;
+        let rollout = Rollout { is_unobserved: true, ..Rollout::default() };
         let text = hints(&[&rollout]).join("\n");
         assert!(text.contains("run `k3sup-rs doctor`") && !text.contains("manifest"), "{text}");
     }

@@ -5,15 +5,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use k3sup_rs_cluster::__private::{Applications, Rollout, RolloutState};
-use k3sup_rs_cluster::health::WorkloadState;
+use k3sup_rs_cluster::health::{Applications, Rollout, RolloutState, WorkloadState};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiError};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
-use k3sup_rs_kube::__private::{
+use k3sup_rs_kube::manifests::rollout_entries;
+use k3sup_rs_kube::rollouts::{
     PACKAGED_DNS, failure_entry, parse_port_entry, port_entry, qualify, replacement_note,
-    rollout_entries, stranded_entry, subjects,
+    stranded_entry, subjects,
 };
 
 use super::course::{Course, problem};

@@ -1,7 +1,6 @@
 //! The part of a goal that concerns the cluster's DNS, without which hardly any application works.
 
-use k3sup_rs_cluster::__private::Applications;
-use k3sup_rs_cluster::health::WorkloadState;
+use k3sup_rs_cluster::health::{Applications, WorkloadState};
 use k3sup_rs_cluster::layout::Distribution;
 
 use super::deployed::setting;

@@ -17,7 +17,7 @@ pub(super) mod stale_addresses;
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::__private::Applications;
+use k3sup_rs_cluster::health::Applications;
 use k3sup_rs_core::secret::Secret;
 
 use super::plan::list;

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use k3sup_rs_cluster::__private::Applications;
-use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
+use k3sup_rs_cluster::health::{Applications, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{ApiError, HttpRequest, Read, ReadResult};
 use k3sup_rs_cluster::view::ClusterView;

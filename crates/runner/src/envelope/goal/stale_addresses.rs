@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::__private::{Applications, StalePod};
+use k3sup_rs_cluster::health::{Applications, StalePod};
 use k3sup_rs_cluster::protocol::{ApiAction, Maintenance};
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use crate::Run;

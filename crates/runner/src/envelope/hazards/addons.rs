@@ -5,11 +5,12 @@
 
 use std::path::Path;
 
-use k3sup_rs_cluster::__private::PACKAGED_COMPONENTS;
+use k3sup_rs_cluster::k3s::PACKAGED_COMPONENTS;
 use k3sup_rs_cluster::protocol::{ApiAnswer, ApiError, ApiQuery};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_kube::__private::{PROTECTED_KINDS, items};
+use k3sup_rs_kube::json::items;
+use k3sup_rs_kube::manifests::PROTECTED_KINDS;
 use serde_json::Value as Json;
 
 use crate::Run;

@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use k3sup_rs_cluster::__private::ComponentSettings;
+use k3sup_rs_cluster::k3s::ComponentSettings;
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::duration;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::__private::{ComponentSettings, KubeletRestart, PodRejection};
-use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, ReadResult};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_cluster::k3s::ComponentSettings;
+use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, KubeletRestart, PodRejection, ReadResult};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
 use crate::Run;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use k3sup_rs_cluster::checks::{Check, Finding, Severity};
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 
 /// The situation that a [`Discrepancy`] names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 //! drop-in directory, unless they are in there already (k3s `pkg/daemons/agent/agent.go`). It never
 //! deletes a copy, so the settings would outlast the removal of their source or of their argument.
 
-use k3sup_rs_cluster::__private::ComponentSettings;
+use k3sup_rs_cluster::k3s::ComponentSettings;
 use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::protocol::{Change, Read, ReadResult, ServiceAction};
 use k3sup_rs_ssh::RemoteError;

@@ -1,12 +1,11 @@
 //! Decides which outages keep an operation from succeeding. Performs no I/O.
 
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::quorum::quorum;
 
 /// What an operation needs of the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Requirement {
     /// A server can answer the control node.
     AnyServer,

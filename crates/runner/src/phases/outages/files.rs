@@ -4,10 +4,11 @@ use std::path::Path;
 
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::__private::{explain_hand_mount, is_shared_credential};
-use k3sup_rs_cluster::checks::{FileFault, FileKind, HostInspection, Inspections};
+use k3sup_rs_cluster::checks::{
+    FileFault, FileKind, HostInspection, Inspections, explain_hand_mount, is_shared_credential,
+};
 use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::RunState as _;
 use serde_json::Value as Json;
@@ -23,7 +24,6 @@ use crate::{Job, Run};
 
 /// The way in which an operation restarts nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RestartKind {
     /// With the files that they have.
     Service,
@@ -69,13 +69,13 @@ impl RestartKind {
             }
             _ if self == Self::NewSettings => None,
             // A node that has joined needs the token file, but may not need its content.
-            FileFault::Damaged(_, FileKind::Token | FileKind::Runtime, _) => None,
+            FileFault::Damaged(_, FileKind::Token | FileKind::Runtime, _)
+            | FileFault::NewerPasswords(_) => None,
             FileFault::Damaged(_, FileKind::Binary, _) if self == Self::NewBinary => None,
             FileFault::Missing(_, FileKind::Token) if self == Self::NewToken => None,
             FileFault::Damaged(path, _, reason) => Some((path, format!("damaged: {reason}"))),
             FileFault::Missing(path, _) => Some((path, "missing".to_owned())),
             FileFault::Masked(path) => Some((path, "masked".to_owned())),
-            _ => None,
         }
     }
 }
@@ -271,9 +271,10 @@ mod tests {
         let (own, shared) = ("server/tls/b.crt", "server/cred/passwd");
         let files =
             [("server/tls/a.crt", true), (own, false), (shared, false), ("agent/c.key", false)];
-        let mut inspection = HostInspection::default();
-        inspection.credentials =
-            Some(files.map(|(file, is_intact)| (file.into(), is_intact)).into());
+        let inspection = HostInspection {
+            credentials: Some(files.map(|(file, is_intact)| (file.into(), is_intact)).into()),
+            ..HostInspection::default()
+        };
         assert_eq!(fatal_k3s_credentials(&inspection, RestartKind::Service), [own, shared]);
         assert_eq!(fatal_k3s_credentials(&inspection, RestartKind::NewCertificates), [shared]);
     }

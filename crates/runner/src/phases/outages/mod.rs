@@ -15,7 +15,7 @@ use k3sup_rs_cluster::addresses::ObstacleKind;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{ProbeOutcome, Read, ReadResult, ServiceFacts};
 use k3sup_rs_cluster::view::Datastore;
-use k3sup_rs_core::__private::Remedy;
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 
 use self::decision::{Cause, Node, run_up};

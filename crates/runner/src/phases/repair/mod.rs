@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use k3sup_rs_ansible::playbook::Play;
 use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::__private::ServerCondition;
 use k3sup_rs_cluster::bootstrap::{Action, Step};
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::protocol::{Read, ReadResult, ServiceFacts};
+use k3sup_rs_cluster::rolling::ServerCondition;
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::ClusterView;

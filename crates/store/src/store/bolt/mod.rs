@@ -15,9 +15,6 @@ use std::io;
 pub use read::{Bucket, Database, is_bolt_file};
 pub use write::Writer;
 
-#[doc(hidden)]
-pub use crate::compat::store_bolt::*;
-
 /// A failure to read a database.
 #[derive(Debug, thiserror::Error)]
 pub enum BoltError {

@@ -29,9 +29,6 @@ mod tree;
 use bytes::Bytes;
 pub use thread::{Batches, CheckpointCallback, Checkpointer};
 
-#[doc(hidden)]
-pub use crate::compat::store_checkpoint::*;
-
 /// The log position that a checkpoint covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckpointMark {

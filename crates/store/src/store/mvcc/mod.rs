@@ -34,8 +34,6 @@ pub use self::validate::validate;
 pub use self::version::{Key, Version, VersionMeta};
 pub(crate) use self::write::RevisionWriter;
 use super::types::{KeyRange, Revision};
-#[doc(hidden)]
-pub use crate::compat::store_mvcc::*;
 
 /// The measured overhead of a version in bytes, in addition to its key and value: its share of the
 /// index, the journal and the allocator.

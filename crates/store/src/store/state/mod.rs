@@ -47,8 +47,6 @@ use super::types::{
     RangeResult, Revision, StoreError, Txn, TxnOutcome,
 };
 use super::watch::{WatchHub, WatchStream};
-#[doc(hidden)]
-pub use crate::compat::store_state::*;
 
 /// The number of keys a reader visits before releasing the lock.
 const READ_STEP: usize = 1000;

@@ -50,9 +50,6 @@ use index::{EntryCache, EntryLocations};
 use recover::Recovery;
 use writer::{OpenSegment, PART_NAME, SegmentWriter};
 
-#[doc(hidden)]
-pub use crate::compat::store_wal::*;
-
 /// The maximum size of an entry, vote or marker in bytes.
 pub const PAYLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
 

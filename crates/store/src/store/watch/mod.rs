@@ -20,8 +20,6 @@ pub use self::event::SharedEvent;
 pub(crate) use self::hub::WatchHub;
 pub use self::stream::{Delivery, WatchStream, WatchSubscription};
 use super::types::{KeyRange, Revision};
-#[doc(hidden)]
-pub use crate::compat::store_watch::*;
 
 /// The ID of a watcher within its stream.
 pub type WatchId = i64;

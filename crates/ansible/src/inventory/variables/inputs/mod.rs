@@ -30,7 +30,6 @@ use crate::template::{Engine, Vars};
 /// The kind of an [`InventoryInput`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum InputKind {
     /// A cluster variable that has an effect, or a key in one.
     Setting,
@@ -54,7 +53,6 @@ pub enum InputKind {
 
 /// One thing that an inventory says or reads.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct InventoryInput {
     /// The kind.
     pub kind: InputKind,
@@ -92,7 +90,6 @@ impl InventoryInput {
 
 /// What the catalog says about a setting.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct SettingDescription {
     /// The value that applies while it is not set, if that is a fixed one.
     pub default: Option<String>,

@@ -318,7 +318,6 @@ impl Bucket {
     }
 
     /// Returns the small object `name` among the metadata, if it exists.
-    #[doc(hidden)]
     pub async fn read_marker(&self, name: &str) -> Result<Option<String>, S3Error> {
         let key = self.metadata_key(name);
         let operation = async {
@@ -332,7 +331,6 @@ impl Bucket {
     }
 
     /// Stores such an object. [`Self::remove`] deletes it.
-    #[doc(hidden)]
     pub async fn write_marker(&self, name: &str, text: &str) -> Result<(), S3Error> {
         let key = self.metadata_key(name);
         let operation = async {

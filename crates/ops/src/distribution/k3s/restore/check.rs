@@ -8,7 +8,7 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_cluster::view::Datastore;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::network::NodeNetwork;

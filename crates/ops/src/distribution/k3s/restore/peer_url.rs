@@ -6,7 +6,7 @@ use std::time::Duration;
 use k3sup_rs_cluster::fence::{FenceOperation, backup_dir_name};
 use k3sup_rs_cluster::protocol::HostAction;
 use k3sup_rs_cluster::restore::RestoreServerState;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::limits::PEER_PORT;
 use k3sup_rs_distribution::settings::server_url;

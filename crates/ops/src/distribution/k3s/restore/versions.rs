@@ -9,7 +9,7 @@ use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::CommandSpec;
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_cluster::rolling::skew::{Version, takeover_refusal};
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_k3s::{PinnedK3s, pinned_k3s};
 use serde_json::{Value as Json, json};

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_distribution::settings::{configured_server_address, server_port, server_url};
@@ -18,11 +18,10 @@ use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
 
 use super::K3s;
-use crate::api_access;
 use crate::distribution::tunnels::Tunnels;
 use crate::distribution::verify::{Comparison, StoreClient, Verify, Workload};
-use crate::kubeconfig;
 use crate::verify::{DrillState, Endpoints};
+use crate::{api_access, kubeconfig};
 
 #[async_trait(?Send)]
 impl Verify for K3s {

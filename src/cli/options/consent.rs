@@ -1,0 +1,34 @@
+//! The options with which a user accepts what a safeguard would refuse.
+
+use k3sup_rs_ops::RunOptions;
+
+use super::SharedOptions;
+
+/// The options of the commands that compare the inventory with what was last applied.
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct ReviewArgs {
+    /// Continue although the inventory seems to have a mistake: a misspelt setting, a missing file
+    /// or an unset environment variable
+    #[arg(long)]
+    accept_inventory: bool,
+}
+
+impl SharedOptions for ReviewArgs {
+    fn apply(&self, options: &mut RunOptions) {
+        options.accept_inventory = self.accept_inventory;
+    }
+}
+
+/// The options of the commands that verify the applications after each node.
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct VerificationArgs {
+    /// Keep the change of a node, and continue, even if it harms the applications
+    #[arg(long)]
+    keep_changes: bool,
+}
+
+impl SharedOptions for VerificationArgs {
+    fn apply(&self, options: &mut RunOptions) {
+        options.keep_changes = self.keep_changes;
+    }
+}
