@@ -3,12 +3,11 @@
 //!
 //! Messages are plain values, sent as length-prefixed postcard frames. A batch of reads takes one
 //! round trip regardless of its length. The protocol is independent of what the requests are used
-//! for. New instructions are variants of [`HostQuery`] or [`HostAction`].
+//! for.
 
 pub(crate) mod answers;
 mod conditions;
 pub mod error;
-mod extension;
 mod files;
 mod helm;
 mod http;
@@ -28,7 +27,6 @@ pub use answers::{
 };
 use bytes::Bytes;
 pub use conditions::{EditBase, TaskConditions};
-pub use extension::{HostAction, HostAnswer, HostQuery};
 pub use files::PathDetails;
 pub use helm::{HELM_WAIT_MS, HelmRelease, HelmReleaseSet};
 pub use http::{DownloadTarget, HostHttpResponse, HttpRequest};
@@ -57,7 +55,7 @@ use crate::layout::K3sNode;
 pub const COMMAND: [&str; 2] = ["host", "--marker"];
 
 /// Version of this protocol; the executor refuses any other.
-pub const PROTOCOL_VERSION: u32 = 8;
+pub const PROTOCOL_VERSION: u32 = 9;
 
 /// One message to the executor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -334,6 +332,30 @@ pub enum Read {
         /// The revision; 0 is the newest one.
         revision: i64,
     },
+    /// The state of a node's certificates and keys: [`ReadResult::CredentialFiles`].
+    CredentialFiles {
+        /// The node's data directory.
+        data_dir: String,
+    },
+    /// The end of a regular file: [`ReadResult::FileTail`].
+    FileTail {
+        /// Absolute path.
+        path: String,
+        /// The maximum length.
+        bytes_max: u32,
+    },
+    /// Lines of a log: [`ReadResult::Log`].
+    Log(Box<LogQuery>),
+    /// The peer URL that a K3s server's etcd database records for its own member:
+    /// [`ReadResult::PeerUrl`].
+    K3sPeerUrl {
+        /// The absolute path of `server/db/etcd`, or of a backup of it.
+        store_dir: String,
+    },
+    /// The umask with which the executor was started: [`ReadResult::Umask`].
+    LoginUmask,
+    /// The form in which a server's datastore holds the Secrets: [`ReadResult::StoredSecrets`].
+    StoredSecrets(StoreEndpoint),
 }
 
 /// Replaces `$NAME` and `${NAME}` in `text` with the values from `lookup`. Unknown names are left
@@ -624,4 +646,26 @@ pub enum Change {
         /// The change.
         action: ApiAction,
     },
+    /// Removes a path if it is an empty directory and not a mount point.
+    RemoveEmptyDirectory {
+        /// Absolute path.
+        path: String,
+    },
+    /// Sets the peer URL of a K3s server's etcd member. Fails unless it is the only member.
+    SetK3sPeerUrl {
+        /// K3s's data directory.
+        data_dir: String,
+        /// The new URL.
+        url: String,
+    },
+    /// Sets the conditions of the next changes, and fails unless they are met.
+    Require(Box<TaskConditions>),
+}
+
+impl Change {
+    /// Returns whether playbooks request this on every run, whatever they have read. Such a change
+    /// is not reported, and cannot disturb another operator.
+    pub fn is_routine(&self) -> bool {
+        matches!(self, Self::ReloadUnits)
+    }
 }

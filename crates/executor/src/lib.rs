@@ -9,7 +9,6 @@
 
 mod busy;
 pub mod commands;
-mod extension;
 mod facts;
 pub mod files;
 pub mod frame;

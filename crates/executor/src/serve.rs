@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, HostAnswer, HostError, HostErrorKind, PROTOCOL_VERSION, Read, ReadResult,
-    Request, Response,
+    Change, ChangeResult, HostError, HostErrorKind, PROTOCOL_VERSION, Read, ReadResult, Request,
+    Response,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -15,9 +15,7 @@ use crate::frame::FrameError;
 use crate::lock::LockGuard;
 use crate::measure::{ProbeListeners, measure};
 use crate::services::ServiceManager;
-use crate::{
-    NodeAdmin, busy, commands, extension, facts, files, frame, http, packages, ports, umask, users,
-};
+use crate::{NodeAdmin, busy, commands, facts, files, frame, http, packages, ports, umask, users};
 
 /// The maximum number of reads in one request that run concurrently.
 const READS_AT_ONCE: usize = 16;
@@ -56,9 +54,6 @@ impl Host {
     }
 
     async fn read(&self, node: &dyn NodeAdmin, read: Read) -> HostResult<ReadResult> {
-        if let Some(query) = read.host_query() {
-            return extension::answer(self, node, query.clone()).await;
-        }
         match read {
             Read::Facts => facts::read(self).await.map(|facts| ReadResult::Facts(Box::new(facts))),
             Read::Path { path, follow, hash } => {
@@ -73,6 +68,11 @@ impl Host {
             Read::FilePart { path, offset, bytes_max } => {
                 blocking(move || files::part(&path, offset, bytes_max)).await.map(ReadResult::File)
             }
+            Read::FileTail { path, bytes_max } => {
+                blocking(move || files::tail(&path, bytes_max)).await.map(ReadResult::FileTail)
+            }
+            Read::Log(query) => self.manager.log_page(*query).await.map(ReadResult::Log),
+            Read::LoginUmask => Ok(ReadResult::Umask(umask::login())),
             Read::Directory { path } => {
                 blocking(move || files::list_names(&path)).await.map(ReadResult::Names)
             }
@@ -111,6 +111,9 @@ impl Host {
             | Read::K3sStoreHash { .. }
             | Read::StoreHash { .. }
             | Read::K3sTokenHash { .. }
+            | Read::K3sPeerUrl { .. }
+            | Read::CredentialFiles { .. }
+            | Read::StoredSecrets(_)
             | Read::Kubernetes { .. }
             | Read::StorePage { .. } => node.read(read).await,
             Read::Measure(what) => measure(what, self, node).await.map(ReadResult::Measured),
@@ -152,7 +155,7 @@ impl Host {
             }
             _ => lock.check()?,
         }
-        if let Some(conditions) = change.conditions() {
+        if let Change::Require(conditions) = &change {
             state.expected = files::ExpectedFile::all_in(conditions);
             for (read, expected) in &conditions.reads {
                 let result = Box::pin(self.read(node, read.clone())).await;
@@ -161,7 +164,7 @@ impl Host {
                 }
             }
             state.uses_login_umask = conditions.uses_login_umask;
-            return Ok(HostAnswer::Done.into());
+            return Ok(ChangeResult::Ok);
         }
         let runs_program = matches!(change, Change::Run(_));
         let _umask = (runs_program && state.uses_login_umask).then(umask::LoginUmask::set);
@@ -174,9 +177,6 @@ impl Host {
         change: Change,
         state: &mut ExecutorState,
     ) -> HostResult<ChangeResult> {
-        if let Some(action) = change.host_action() {
-            return extension::perform(self, node, action.clone()).await;
-        }
         match change {
             Change::PutFile { .. } | Change::PutFileOrOverwrite(_) => {
                 return files::put_edit(
@@ -203,6 +203,9 @@ impl Host {
                 state.expected.remove(&path);
                 blocking(move || files::remove(&path)).await?;
             }
+            Change::RemoveEmptyDirectory { path } => {
+                blocking(move || files::remove_empty_directory(&path)).await?;
+            }
             Change::Move { from, to } => blocking(move || files::rename(&from, &to)).await?,
             Change::Run(spec) => return commands::apply_run(&spec).await.map(ChangeResult::Output),
             Change::Http(request) => return http::send(&request).await.map(ChangeResult::Http),
@@ -228,14 +231,15 @@ impl Host {
             | Change::ForgetNode { .. }
             | Change::HandOverK3s { .. }
             | Change::RotateK3sToken { .. }
+            | Change::SetK3sPeerUrl { .. }
             | Change::Kubernetes { .. }
             | Change::MakeK3sAuthorities { .. }
             | Change::MaintainStore { .. }
             | Change::SaveK3sSnapshot { .. }
             | Change::DeleteK3sSnapshot { .. } => return node.change(self, change).await,
-            Change::Lock { .. } | Change::Unlock { .. } => {
+            Change::Lock { .. } | Change::Unlock { .. } | Change::Require(_) => {
                 return Err(HostError::other(
-                    "a lock request cannot be applied as a change to the host",
+                    "this instruction is about the session, not the host",
                 ));
             }
         }

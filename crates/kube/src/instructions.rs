@@ -80,7 +80,6 @@ pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiE
         ApiQuery::SandboxFailures => {
             return Ok(ReadResult::Names(pod_probe::sandbox_failures(client).await));
         }
-        ApiQuery::Host(_) => return Err(unknown_instruction()),
     };
     Ok(ReadResult::Kubernetes(answer))
 }
@@ -139,13 +138,8 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
         }
         ApiAction::WithdrawPods(nodes) => withdrawal::withdraw_running(client, &nodes).await?,
         ApiAction::Delete(path) => delete(client, &path).await?,
-        ApiAction::Host(_) => return Err(unknown_instruction()),
     }
     Ok(ApiAnswer::Done)
-}
-
-fn unknown_instruction() -> ApiError {
-    ApiError::other("internal error: the Kubernetes instruction is not implemented")
 }
 
 async fn check_ready(client: &Client, names: &[String]) -> Result<(), String> {

@@ -8,9 +8,8 @@ use k3sup_rs_builtin::host as builtin;
 use k3sup_rs_cluster::k3s::log::relevant_lines;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
-    ApiAction, ApiError, ApiQuery, Change, ChangeResult, HostAction, HostAnswer, HostError,
-    HostErrorKind, HostQuery, KubernetesApi, MeasureRequest, MeasureResult, Read, ReadResult,
-    ServiceAction,
+    ApiError, Change, ChangeResult, HostError, HostErrorKind, KubernetesApi, MeasureRequest,
+    MeasureResult, Read, ReadResult, ServiceAction,
 };
 use k3sup_rs_cluster::restore::LogEnd;
 use k3sup_rs_executor::{Host, NodeAdmin, blocking};
@@ -55,11 +54,9 @@ impl NodeAdmin for Dispatcher {
 
 async fn read(read: Read) -> HostResult<ReadResult> {
     match read {
-        Read::Kubernetes {
-            query: ApiQuery::Host(HostQuery::CredentialFiles { data_dir }), ..
-        } => blocking(move || Ok(credential_files(&data_dir)))
-            .await
-            .map(|files| HostAnswer::CredentialFiles(files).into()),
+        Read::CredentialFiles { data_dir } => {
+            blocking(move || Ok(ReadResult::CredentialFiles(credential_files(&data_dir)))).await
+        }
         Read::Disk { data_dir } => {
             blocking(move || builtin::disk(&data_dir)).await.map(ReadResult::Disk)
         }
@@ -93,12 +90,11 @@ async fn read(read: Read) -> HostResult<ReadResult> {
             hash.map(|(revision, hash)| ReadResult::StoreHash(revision, hash))
         }
         Read::K3sTokenHash { data_dir } => k3s::token::hash(&data_dir).await.map(ReadResult::Text),
-        Read::Kubernetes { query: ApiQuery::Host(HostQuery::K3sPeerUrl { store_dir }), .. } => {
-            blocking(move || Ok(HostAnswer::PeerUrl(k3s::peer_url::recorded(&store_dir)).into()))
-                .await
+        Read::K3sPeerUrl { store_dir } => {
+            blocking(move || Ok(ReadResult::PeerUrl(k3s::peer_url::recorded(&store_dir)))).await
         }
-        Read::Kubernetes { query: ApiQuery::Host(HostQuery::StoredSecrets(endpoint)), .. } => {
-            secrets::inspect(&endpoint).await.map(|it| HostAnswer::StoredSecrets(it).into())
+        Read::StoredSecrets(endpoint) => {
+            secrets::inspect(&endpoint).await.map(ReadResult::StoredSecrets)
         }
         Read::Kubernetes { api, query } => k3sup_rs_kube::answer(&kubernetes_client(&api), query)
             .await
@@ -174,10 +170,7 @@ async fn apply(host: &Host, change: Change) -> HostResult<ChangeResult> {
         Change::DeleteK3sSnapshot { node, name } => {
             k3s::snapshots::delete(host.lab_root(), &node, &name).await?;
         }
-        Change::Kubernetes {
-            action: ApiAction::Host(HostAction::SetK3sPeerUrl { data_dir, url }),
-            ..
-        } => return k3s::peer_url::set(&data_dir, url).await.map(|()| HostAnswer::Done.into()),
+        Change::SetK3sPeerUrl { data_dir, url } => k3s::peer_url::set(&data_dir, url).await?,
         Change::Kubernetes { api, action } => {
             let answer = k3sup_rs_kube::perform(&kubernetes_client(&api), action).await;
             return answer.map(ChangeResult::Kubernetes).map_err(|error| api_error(&error));

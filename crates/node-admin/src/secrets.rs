@@ -18,7 +18,7 @@ const RANGE_END: &str = "/registry/secrets0";
 /// The number of Secrets in one response. Each may have a megabyte.
 const PAGE_KEYS: i64 = 50;
 
-/// Handles [`k3sup_rs_cluster::protocol::HostQuery::StoredSecrets`].
+/// Handles [`k3sup_rs_cluster::protocol::Read::StoredSecrets`].
 pub(crate) async fn inspect(endpoint: &StoreEndpoint) -> HostResult<StoredSecrets> {
     let socket = (profile::select(endpoint.is_k3s).store_socket)(&endpoint.data_dir);
     let mut secrets =

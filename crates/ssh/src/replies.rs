@@ -51,6 +51,12 @@ fn answers_read(read: &Read, result: &ReadResult) -> bool {
         Read::Http(_) => matches!(result, R::Http(_)),
         Read::Details { .. } => matches!(result, R::Details(_)),
         Read::Kubernetes { .. } => matches!(result, R::Kubernetes(_) | R::Ready(_) | R::Names(_)),
+        Read::CredentialFiles { .. } => matches!(result, R::CredentialFiles(_)),
+        Read::FileTail { .. } => matches!(result, R::FileTail(_)),
+        Read::Log(_) => matches!(result, R::Log(_)),
+        Read::K3sPeerUrl { .. } => matches!(result, R::PeerUrl(_)),
+        Read::LoginUmask => matches!(result, R::Umask(_)),
+        Read::StoredSecrets(_) => matches!(result, R::StoredSecrets(_)),
         Read::StorePage { .. } => matches!(result, R::StorePage(_)),
     }
 }

@@ -454,7 +454,12 @@ fn read_timeout(read: &Read) -> Duration {
         | Read::Ready { timeout_ms, .. }
         | Read::K3sReady { timeout_ms, .. }
         | Read::Idle { timeout_ms } => Duration::from_millis(*timeout_ms),
-        Read::Snapshot { .. } | Read::Kubernetes { .. } | Read::StorePage { .. } => STORE_TIMEOUT,
+        Read::Snapshot { .. }
+        | Read::Kubernetes { .. }
+        | Read::StorePage { .. }
+        | Read::StoredSecrets(_)
+        | Read::K3sPeerUrl { .. }
+        | Read::Log(_) => STORE_TIMEOUT,
         _ => Duration::ZERO,
     }
 }
@@ -469,8 +474,12 @@ fn change_timeout(change: &Change) -> Duration {
         | Change::BumpSnapshot { .. }
         | Change::SaveK3sSnapshot { .. }
         | Change::DeleteK3sSnapshot { .. }
+        | Change::SetK3sPeerUrl { .. }
         | Change::MaintainStore { .. } => STORE_TIMEOUT,
         Change::Kubernetes { action, .. } => Duration::from_millis(action.wait_ms()),
+        Change::Require(conditions) => {
+            conditions.reads.iter().map(|(read, _)| read_timeout(read)).sum()
+        }
         // The package lists may have to be updated between two attempts.
         Change::Packages { .. } => Duration::from_millis(3 * PACKAGES_TIMEOUT_MS),
         _ => Duration::ZERO,

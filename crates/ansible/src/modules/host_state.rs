@@ -4,8 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use k3sup_rs_cluster::protocol::{
-    Facts, HostAnswer, HostError, HostQuery, Output, PackageFacts, PathFacts, PathKind, Read,
-    ReadResult, ServiceFacts, UserFacts,
+    Facts, HostError, Output, PackageFacts, PathFacts, PathKind, Read, ReadResult, ServiceFacts,
+    UserFacts,
 };
 
 use super::types::{ModuleInput, PlanError};
@@ -199,9 +199,9 @@ impl HostState {
 
     /// Returns the umask that the login and the privilege escalation give to the task's user.
     pub(super) fn login_umask(&self) -> Result<u32, PlanError> {
-        let observed = self.get(&HostQuery::LoginUmask.into())?;
-        match observed.host_answer() {
-            Some(HostAnswer::Umask(umask)) => Ok(*umask),
+        let observed = self.get(&Read::LoginUmask)?;
+        match observed {
+            ReadResult::Umask(umask) => Ok(*umask),
             _ => Err(unexpected_response(observed)),
         }
     }

@@ -1,13 +1,16 @@
 //! Determines which observations a change invalidates.
 
-use k3sup_rs_cluster::protocol::{Change, HostQuery, Read};
+use k3sup_rs_cluster::protocol::{Change, Read};
 
 /// Returns whether `change` may alter the result of `read`. Errs on the side of true.
 pub fn affects(change: &Change, read: &Read) -> bool {
     match change {
         Change::Lock { .. } | Change::Unlock { .. } | Change::Inspect { .. } => false,
         _ if is_constant(read) => false,
-        _ if change.host_action().is_some() || read.host_query().is_some() => true,
+        Change::Require(_) | Change::RemoveEmptyDirectory { .. } | Change::SetK3sPeerUrl { .. } => {
+            true
+        }
+        _ if observes_node_files(read) => true,
         Change::PutFileOrOverwrite(change) => affects(change, read),
         // A command may change anything except host facts and remote HTTP resources, and a package
         // adds files, users and services.
@@ -61,31 +64,41 @@ pub fn affects(change: &Change, read: &Read) -> bool {
 
 /// Returns whether the result of `read` stays the same for a whole session.
 fn is_constant(read: &Read) -> bool {
-    read.host_query() == Some(&HostQuery::LoginUmask)
+    *read == Read::LoginUmask
+}
+
+/// Returns whether `read` depends on files that it does not name, or that a running node writes.
+fn observes_node_files(read: &Read) -> bool {
+    matches!(
+        read,
+        Read::CredentialFiles { .. }
+            | Read::FileTail { .. }
+            | Read::Log(_)
+            | Read::K3sPeerUrl { .. }
+            | Read::StoredSecrets(_)
+    )
 }
 
 /// Returns whether the result of `read` changes while a service starts or stops.
 pub fn is_volatile(read: &Read) -> bool {
-    if is_constant(read) {
-        return false;
-    }
-    matches!(
-        read,
-        Read::Service { .. }
-            | Read::ServiceLog { .. }
-            | Read::Listener { .. }
-            | Read::TcpProbe { .. }
-            | Read::TcpText { .. }
-            | Read::Disk { .. }
-            | Read::Cluster { .. }
-            | Read::Ready { .. }
-            | Read::K3sDisk { .. }
-            | Read::K3sCluster { .. }
-            | Read::K3sReady { .. }
-            | Read::K3sTokenHash { .. }
-            | Read::Kubernetes { .. }
-            | Read::Command(_)
-    )
+    observes_node_files(read)
+        || matches!(
+            read,
+            Read::Service { .. }
+                | Read::ServiceLog { .. }
+                | Read::Listener { .. }
+                | Read::TcpProbe { .. }
+                | Read::TcpText { .. }
+                | Read::Disk { .. }
+                | Read::Cluster { .. }
+                | Read::Ready { .. }
+                | Read::K3sDisk { .. }
+                | Read::K3sCluster { .. }
+                | Read::K3sReady { .. }
+                | Read::K3sTokenHash { .. }
+                | Read::Kubernetes { .. }
+                | Read::Command(_)
+        )
 }
 
 /// Returns whether `read` observes files.
@@ -108,17 +121,19 @@ pub fn reads_files(read: &Read) -> bool {
 /// Returns whether `read` is cheap enough to refresh before it is needed. Commands, directory trees
 /// and HTTP requests are slow.
 pub fn is_cheap(read: &Read) -> bool {
-    !matches!(
-        read,
-        Read::Command(_)
-            | Read::Details { .. }
-            | Read::Digest { .. }
-            | Read::Glob { .. }
-            | Read::Http(_)
-            | Read::Kubernetes { .. }
-            | Read::TcpText { .. }
-            | Read::Tree { .. }
-    )
+    !observes_node_files(read)
+        && !is_constant(read)
+        && !matches!(
+            read,
+            Read::Command(_)
+                | Read::Details { .. }
+                | Read::Digest { .. }
+                | Read::Glob { .. }
+                | Read::Http(_)
+                | Read::Kubernetes { .. }
+                | Read::TcpText { .. }
+                | Read::Tree { .. }
+        )
 }
 
 /// Returns whether `read` observes `path`, one of its ancestors or, with `recursive`, one of its

@@ -54,6 +54,9 @@ pub fn describe(change: &Change) -> String {
         Change::SaveK3sSnapshot { base, .. } => format!("save the snapshot {base}"),
         Change::DeleteK3sSnapshot { name, .. } => format!("delete the local snapshot {name}"),
         Change::MaintainStore { .. } => "free space in the store".to_owned(),
+        Change::RemoveEmptyDirectory { path } => format!("remove {path} if it is empty"),
+        Change::SetK3sPeerUrl { url, .. } => format!("set the member's peer URL to {url}"),
+        Change::Require(_) => "compare the host with what was read".to_owned(),
         Change::Lock { path, .. } => format!("take the lock {path}"),
         Change::Unlock { path, .. } => format!("release the lock {path}"),
     }
@@ -73,7 +76,6 @@ fn describe_command(argv: &[String]) -> String {
 
 fn describe_api_action(action: &ApiAction) -> String {
     match action {
-        ApiAction::Host(action) => action.to_string(),
         ApiAction::Send(request) => format!("write {}", request.path),
         ApiAction::StartMaintenance(maintenance) if maintenance.drain.is_some() => {
             format!("drain the node {}", maintenance.node)

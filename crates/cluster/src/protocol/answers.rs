@@ -74,6 +74,18 @@ pub enum ReadResult {
     Kubernetes(super::ApiAnswer),
     /// The result of [`super::Read::StorePage`].
     StorePage(super::StorePage),
+    /// The result of [`Read::CredentialFiles`]: each certificate and key, relative to the data directory, and whether it is well-formed.
+    CredentialFiles(Vec<(String, bool)>),
+    /// The result of [`Read::FileTail`]; `None` if it does not exist.
+    FileTail(Option<Bytes>),
+    /// The result of [`Read::K3sPeerUrl`]; `None` if the database cannot be read.
+    PeerUrl(Option<String>),
+    /// The result of [`Read::Log`].
+    Log(super::LogPage),
+    /// The result of [`Read::LoginUmask`]: the permission bits that new files do not get.
+    Umask(u32),
+    /// The result of [`Read::StoredSecrets`], without any content.
+    StoredSecrets(super::StoredSecrets),
 }
 
 /// Operating system, hardware, addresses and clock of a host.
@@ -345,6 +357,8 @@ pub enum HostErrorKind {
     Service,
     /// Another operator holds the lock.
     Locked,
+    /// The host has changed since the reads from which a change was planned.
+    Conflict,
     /// Anything else.
     Other,
 }

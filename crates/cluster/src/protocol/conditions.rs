@@ -5,10 +5,7 @@ use k3sup_rs_core::digest::Sha256;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{HostError, PathFacts, Read, ReadResult};
-
-/// Identifies a conflict, because [`super::HostErrorKind`] cannot gain a variant.
-const CONFLICT_HINT: &str = "stop the program that keeps changing it, then run again";
+use super::{HostError, HostErrorKind, PathFacts, Read, ReadResult};
 
 /// The conditions of the changes that follow them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -76,11 +73,13 @@ impl ReadResult {
 impl HostError {
     /// Creates the error for a `subject` that does not meet its [`TaskConditions`].
     pub fn conflict(subject: &str) -> Self {
-        Self::other(format!("{subject} has changed since it was read")).hint(CONFLICT_HINT)
+        let error = Self::other(format!("{subject} has changed since it was read"));
+        Self { kind: HostErrorKind::Conflict, ..error }
+            .hint("stop the program that keeps changing it, then run again")
     }
 
     /// Returns whether the error is a [`Self::conflict`].
     pub fn is_conflict(&self) -> bool {
-        self.hint.as_deref() == Some(CONFLICT_HINT)
+        self.kind == HostErrorKind::Conflict
     }
 }

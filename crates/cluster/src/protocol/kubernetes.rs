@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::maintenance::{ConditionRequest, ConditionState};
 use super::pods::{KubeletRestart, PodRejection};
-use super::{HelmReleaseSet, HostAction, HostAnswer, HostQuery, PodProbe};
+use super::{HelmReleaseSet, PodProbe};
 use crate::health::rollouts::Applications;
 use crate::health::{ClusterObjects, HealthProbe, HealthProbeResult, WorkloadState};
 
@@ -108,8 +108,6 @@ pub enum ApiQuery {
     SandboxFailures,
     /// The effect of [`ApiAction::ApplyManifestSet`]: [`ApiAnswer::Manifests`].
     ManifestSet(ManifestSet),
-    /// Carries a query that does not use the API.
-    Host(HostQuery),
     /// The state of the Nodes and the controllers: [`ApiAnswer::Health`].
     NodeHealth,
     /// The state of all objects that show the cluster's health: [`ApiAnswer::Health`].
@@ -193,8 +191,6 @@ pub enum ApiAction {
         /// As in [`Self::ApplyManifests`].
         timeout_ms: Option<u64>,
     },
-    /// Carries an action that does not use the API.
-    Host(HostAction),
     /// Cordons a node until [`Self::FinishMaintenance`], and evicts one ready pod of each workload
     /// from it, as far as the disruption budgets allow.
     EvictPods {
@@ -287,8 +283,6 @@ pub enum ApiAnswer {
     PodProbes(Vec<(String, PodProbe)>),
     /// The effect of applying the manifests.
     Manifests(ManifestReport),
-    /// Carries the result of an instruction that does not use the API.
-    Host(HostAnswer),
     /// A summary of the cluster's objects.
     Health(Box<ClusterObjects>),
     /// The result of each probe.

@@ -12,12 +12,11 @@ const _: fn(CertificateView) -> (String, String, String, u64) =
     };
 
 /// The sources that determine the message format.
-const SOURCES: [&[u8]; 22] = [
+const SOURCES: [&[u8]; 21] = [
     env!("CARGO_PKG_VERSION").as_bytes(),
     include_bytes!("../protocol.rs"),
     include_bytes!("answers.rs"),
     include_bytes!("conditions.rs"),
-    include_bytes!("extension.rs"),
     include_bytes!("files.rs"),
     include_bytes!("helm.rs"),
     include_bytes!("http.rs"),

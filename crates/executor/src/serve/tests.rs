@@ -3,8 +3,8 @@ use std::assert_matches;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use k3sup_rs_cluster::protocol::{
-    CommandSpec, FileContent, HostAction, HostAnswer, HostQuery, LockHolder, MeasureRequest,
-    MeasureResult, ServiceAction,
+    Change, CommandSpec, FileContent, LockHolder, MeasureRequest, MeasureResult, Read, ReadResult,
+    ServiceAction,
 };
 use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
 use tokio::io::DuplexStream;
@@ -205,8 +205,8 @@ async fn the_tail_of_a_file_is_read_without_a_node() {
         [("log", 2, Some("45")), ("log", 9, Some("12345")), ("missing", 2, None)]
     {
         let path = dir.path().join(name).display().to_string();
-        let replies = caller.read(vec![HostQuery::FileTail { path, bytes_max }.into()]).await;
-        assert_eq!(replies, [Ok(HostAnswer::FileTail(tail.map(Bytes::from)).into())]);
+        let replies = caller.read(vec![Read::FileTail { path, bytes_max }]).await;
+        assert_eq!(replies, [Ok(ReadResult::FileTail(tail.map(Bytes::from)))]);
     }
 }
 
@@ -219,8 +219,8 @@ async fn only_an_empty_directory_is_removed() {
     for (name, stays) in [("full", true), ("file", true), ("full/empty", false), ("missing", false)]
     {
         let path = dir.path().join(name);
-        let action = HostAction::RemoveEmptyDirectory { path: path.display().to_string() };
-        assert_eq!(caller.change(vec![action.into()]).await, [Ok(HostAnswer::Done.into())]);
+        let action = Change::RemoveEmptyDirectory { path: path.display().to_string() };
+        assert_eq!(caller.change(vec![action]).await, [Ok(ChangeResult::Ok)]);
         assert_eq!(path.exists(), stays, "{name}");
     }
 }

@@ -10,8 +10,8 @@ use k3sup_rs_cluster::fence::{FENCE_PATH, LAST_RESTORE_PATH};
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ApiRequest, ApiVerb, Change, ChangeResult,
-    HostAnswer, HostError, HostErrorKind, HostQuery, KubernetesApi, MeasureRequest, MeasureResult,
-    Read, ReadResult, StoreEndpoint, StorePage, StoreStatus, StoredSecrets,
+    HostError, HostErrorKind, KubernetesApi, MeasureRequest, MeasureResult, Read, ReadResult,
+    StoreEndpoint, StorePage, StoreStatus, StoredSecrets,
 };
 use k3sup_rs_cluster::restore::LogEnd;
 use k3sup_rs_cluster::snapshots::{ServerSnapshotStatus, SnapshotView};
@@ -53,8 +53,8 @@ impl HostClient<'_> {
         &mut self,
         store_dir: String,
     ) -> ClientResult<Option<IpAddr>> {
-        let reply = self.read(HostQuery::K3sPeerUrl { store_dir }.into()).await?;
-        let url = expect_reply!(self, reply.host_answer(), Some(HostAnswer::PeerUrl(url)) => url)?;
+        let reply = self.read(Read::K3sPeerUrl { store_dir }).await?;
+        let url = expect_reply!(self, reply, ReadResult::PeerUrl(url) => url)?;
         Ok(url.as_deref().and_then(address_of_url))
     }
 
@@ -160,8 +160,8 @@ impl HostClient<'_> {
         &mut self,
         endpoint: StoreEndpoint,
     ) -> ClientResult<StoredSecrets> {
-        let reply = self.read(HostQuery::StoredSecrets(endpoint).into()).await?;
-        expect_reply!(self, reply.host_answer(), Some(HostAnswer::StoredSecrets(it)) => it.clone())
+        let reply = self.read(Read::StoredSecrets(endpoint)).await?;
+        expect_reply!(self, reply, ReadResult::StoredSecrets(it) => it)
     }
 
     /// Returns a revision, and the hash of the member's data at that revision.

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, CommandSpec, Facts, HostAnswer, HostQuery, MeasureRequest, MeasureResult,
-    Output, PathFacts, Read, ReadResult, Vitals,
+    Change, ChangeResult, CommandSpec, Facts, MeasureRequest, MeasureResult, Output, PathFacts,
+    Read, ReadResult, Vitals,
 };
 use k3sup_rs_runner::OperationLock;
 
@@ -98,8 +98,8 @@ impl HostClient<'_> {
         path: String,
         bytes_max: u32,
     ) -> ClientResult<Option<Bytes>> {
-        let reply = self.read(HostQuery::FileTail { path, bytes_max }.into()).await?;
-        expect_reply!(self, reply.host_answer(), Some(HostAnswer::FileTail(tail)) => tail.clone())
+        let reply = self.read(Read::FileTail { path, bytes_max }).await?;
+        expect_reply!(self, reply, ReadResult::FileTail(tail) => tail)
     }
 
     /// Returns the names in a directory. One that does not exist is empty.

@@ -7,9 +7,7 @@ use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::logs::{
     CONTAINERD, component_named_in, containerd_log, mask_credentials, node_writer,
 };
-use k3sup_rs_cluster::protocol::{
-    HostAnswer, HostQuery, LogQuery, LogSource, LogWriter, Read, ReadResult,
-};
+use k3sup_rs_cluster::protocol::{LogQuery, LogSource, LogWriter, Read, ReadResult};
 
 use crate::context::RunContext;
 use crate::distribution::provisioner;
@@ -80,8 +78,8 @@ impl QuoteReader<'_, '_> {
 
     async fn quote_component(&mut self, mut query: LogQuery, component: &str) -> Option<String> {
         query.components = vec![component.to_owned()];
-        let reply = self.read(HostQuery::Log(Box::new(query)).into()).await?;
-        let HostAnswer::Log(page) = reply.host_answer()? else { return None };
+        let reply = self.read(Read::Log(Box::new(query))).await?;
+        let ReadResult::Log(page) = reply else { return None };
         let lines = excerpt(page.lines.iter().map(|line| line.message.as_str()).collect());
         let command = format!("k3sup-rs logs {} --component {component}", self.host.name());
         (!lines.is_empty()).then(|| format!("the last lines of `{command}`:\n{lines}"))

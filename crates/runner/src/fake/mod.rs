@@ -22,8 +22,8 @@ use futures::future::BoxFuture;
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 use k3sup_rs_cluster::protocol::{
     Change, ChangeResult, Facts, FileContent, HostError, HostErrorKind, HostHttpResponse, Inode,
-    Output, PackageAction, PackageFacts, PathFacts, PathKind, Read, ReadResult, ServiceAction,
-    ServiceFacts,
+    LogPage, Output, PackageAction, PackageFacts, PathFacts, PathKind, Read, ReadResult,
+    ServiceAction, ServiceFacts, StorePage, StoredSecrets,
 };
 use k3sup_rs_ssh::{RemoteError, Session};
 pub(super) use node::FakeDisk;
@@ -267,14 +267,18 @@ impl FakeWorld {
                 ReadResult::Names(Some(names.collect()))
             }
             Read::Details { .. } => ReadResult::Details(None),
-            Read::StorePage { .. } => {
-                ReadResult::StorePage(k3sup_rs_cluster::protocol::StorePage::default())
-            }
+            Read::StorePage { .. } => ReadResult::StorePage(StorePage::default()),
             Read::Tree { .. } => ReadResult::Tree(None),
             Read::Digest { path, algorithm } if algorithm == "sha256" => ReadResult::Text(
                 path_facts(host, path, true).and_then(|it| it.sha256).unwrap_or_default(),
             ),
             Read::K3sTokenHash { .. } | Read::Digest { .. } => ReadResult::Text(String::new()),
+            Read::CredentialFiles { .. } => ReadResult::CredentialFiles(Vec::new()),
+            Read::FileTail { .. } => ReadResult::FileTail(None),
+            Read::Log(_) => ReadResult::Log(LogPage::default()),
+            Read::K3sPeerUrl { .. } => ReadResult::PeerUrl(None),
+            Read::LoginUmask => ReadResult::Umask(0o022),
+            Read::StoredSecrets(_) => ReadResult::StoredSecrets(StoredSecrets::default()),
             Read::TcpText { .. } => ReadResult::File(None),
             Read::Http(request) => ReadResult::Http(http_response(&request.url)),
         }
@@ -364,6 +368,9 @@ impl FakeWorld {
             | Change::HandOverK3s { .. }
             | Change::SaveK3sSnapshot { .. }
             | Change::DeleteK3sSnapshot { .. }
+            | Change::Require(_)
+            | Change::RemoveEmptyDirectory { .. }
+            | Change::SetK3sPeerUrl { .. }
             | Change::Kubernetes { .. }
             | Change::MaintainStore { .. }
             | Change::RotateK3sToken { .. }
@@ -551,7 +558,7 @@ impl Session for FakeSession {
         let mut answers = Vec::new();
         for change in &changes {
             let lock = matches!(change, Change::Lock { .. } | Change::Unlock { .. })
-                || change.conditions().is_some();
+                || matches!(change, Change::Require(_));
             if self.cut || world.changes_left == Some(0) || world.hosts[&self.name].unreachable {
                 return Box::pin(async { Err(unreachable_error("connection lost")) });
             }

@@ -9,9 +9,7 @@ use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::playbook::program::{HostFlow, TaskStep};
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::{Distribution, Role};
-use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, Facts, HostError, HostQuery, Read, ReadResult,
-};
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, Facts, HostError, Read, ReadResult};
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_ssh::{RemoteError, Session};
 use serde_json::{Map, Value as Json};
@@ -325,7 +323,7 @@ impl HostRun {
         user: Option<&str>,
         reads: Vec<Read>,
     ) -> Result<(), RemoteError> {
-        let umask = Read::from(HostQuery::LoginUmask);
+        let umask = Read::LoginUmask;
         if !self.was_observed_as(user) {
             self.observed_as = user.map(str::to_owned);
             self.invalidate_files();
@@ -457,9 +455,10 @@ impl HostRun {
         user: Option<&str>,
         changes: Vec<Change>,
     ) -> Result<ChangeOutcome, RemoteError> {
-        let is_effective: Vec<bool> = changes.iter().map(|it| it.conditions().is_none()).collect();
+        let is_effective: Vec<bool> =
+            changes.iter().map(|it| !matches!(it, Change::Require(_))).collect();
         let effective: Vec<Change> =
-            changes.iter().filter(|it| it.conditions().is_none()).cloned().collect();
+            changes.iter().filter(|it| !matches!(it, Change::Require(_))).cloned().collect();
         // Invalidate before sending, because a lost connection leaves it unknown what was changed.
         self.invalidate(&effective);
         self.gathered.is_fresh = false;

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_ansible::plan::{affects, reads_files};
-use k3sup_rs_cluster::protocol::{Change, HostQuery, PathKind, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{Change, PathKind, Read, ReadResult};
 
 use super::host::HostRun;
 use super::quick_change::path_of_quick_change;
@@ -76,16 +76,16 @@ fn has_known_effects(change: &Change) -> bool {
 /// Returns whether `read` is repeated by rules of its own: facts when they are gathered, and the
 /// state of a node before a safety check.
 fn is_refreshed_on_demand(read: &Read) -> bool {
-    read.host_query() == Some(&HostQuery::LoginUmask)
-        || matches!(
-            read,
-            Read::Facts
-                | Read::Disk { .. }
-                | Read::K3sDisk { .. }
-                | Read::Cluster { .. }
-                | Read::K3sCluster { .. }
-                | Read::K3sTokenHash { .. }
-        )
+    matches!(
+        read,
+        Read::Facts
+            | Read::LoginUmask
+            | Read::Disk { .. }
+            | Read::K3sDisk { .. }
+            | Read::Cluster { .. }
+            | Read::K3sCluster { .. }
+            | Read::K3sTokenHash { .. }
+    )
 }
 
 impl HostRun {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{Change, HostAction, HostErrorKind, LockHolder, Read};
+use k3sup_rs_cluster::protocol::{Change, HostErrorKind, LockHolder, Read};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use sha2::{Digest, Sha256};
@@ -148,8 +148,8 @@ impl RunLock {
         let locked = locked.filter(|(index, it)| self.locked_hosts.contains(index) && !it.is_out);
         let replies = join_all(locked.map(async |(_, host)| {
             // A session checks its lock before every change, also before one without an effect.
-            let (user, nothing) = (host.writing_user(), HostAction::Require(Box::default()));
-            let reply = host.apply_idempotent(context, user.as_deref(), vec![nothing.into()]).await;
+            let (user, nothing) = (host.writing_user(), Change::Require(Box::default()));
+            let reply = host.apply_idempotent(context, user.as_deref(), vec![nothing]).await;
             (host.name().to_owned(), reply)
         }))
         .await;

@@ -3,7 +3,7 @@
 use k3sup_rs_cluster::addresses::{
     AddressPlan, ClusterAddresses, NodeAddresses, address_of_url, refuse,
 };
-use k3sup_rs_cluster::protocol::{HostAnswer, HostQuery, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::address::authority;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;
@@ -53,7 +53,7 @@ fn peer_url_read(run: &Run<'_>, host: &HostRun) -> Option<Read> {
         && run.best_view().is_none_or(|view| view.members.is_empty())
         && run.cluster.view(host).is_none();
     let store_dir = format!("{}/server/db/etcd", location.layout.data_dir);
-    is_needed.then(|| HostQuery::K3sPeerUrl { store_dir }.into())
+    is_needed.then(|| Read::K3sPeerUrl { store_dir })
 }
 
 pub(crate) fn addresses_of(run: &Run<'_>, host: &HostRun) -> Option<NodeAddresses> {
@@ -68,8 +68,8 @@ pub(crate) fn addresses_of(run: &Run<'_>, host: &HostRun) -> Option<NodeAddresse
     let mut node =
         location.addresses(engine, host.name(), vars, host.facts()?, config.as_deref(), disk);
     node.ready = run.cluster.view(host).map(|view| view.ready);
-    let answer = peer_url_read(run, host).and_then(|read| state.peek(&read)?.host_answer());
-    if let Some(HostAnswer::PeerUrl(Some(url))) = answer {
+    let answer = peer_url_read(run, host).and_then(|read| state.peek(&read));
+    if let Some(ReadResult::PeerUrl(Some(url))) = answer {
         node.on_disk = address_of_url(url);
     }
     Some(node)

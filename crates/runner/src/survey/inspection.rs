@@ -11,7 +11,7 @@ use k3sup_rs_cluster::checks::{
 };
 use k3sup_rs_cluster::decisions::credentials::{FileStatus, is_passwd_modified};
 use k3sup_rs_cluster::layout::{Layout, Role, external_installation};
-use k3sup_rs_cluster::protocol::{HostAnswer, HostErrorKind, HostQuery, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{HostErrorKind, Read, ReadResult};
 use k3sup_rs_core::fs::fstab;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::yaml;
@@ -301,8 +301,8 @@ fn inspect_data(
     if let Some(ReadResult::File(Some(text))) = host.host_state.peek(&fence_read(data_dir)) {
         inspection.fence = Some(serde_json::from_slice(text).unwrap_or_default());
     }
-    let files = reader.get(HostQuery::CredentialFiles { data_dir: data_dir.clone() }.into());
-    if let Some(HostAnswer::CredentialFiles(files)) = files.and_then(ReadResult::host_answer) {
+    let files = reader.get(Read::CredentialFiles { data_dir: data_dir.clone() });
+    if let Some(ReadResult::CredentialFiles(files)) = files {
         inspection.credentials = Some(files.clone());
     }
     inspection.inodes = reader.inodes(data_dir);

@@ -105,7 +105,7 @@ pub(super) fn plan_directory(
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{HostAnswer, HostQuery, Read, ReadResult, UserFacts};
+    use k3sup_rs_cluster::protocol::{Read, ReadResult, UserFacts};
     use serde_json::json;
 
     use super::*;
@@ -126,8 +126,8 @@ mod tests {
             }
             Read::File { .. } => ReadResult::File(None),
             other => {
-                assert_eq!(other.host_query(), Some(&HostQuery::LoginUmask));
-                HostAnswer::Umask(umask).into()
+                assert_eq!(*other, Read::LoginUmask);
+                ReadResult::Umask(umask)
             }
         });
         match &plan.unwrap().changes[..] {

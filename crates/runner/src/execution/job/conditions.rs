@@ -2,7 +2,7 @@
 
 use k3sup_rs_ansible::modules::{self, HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError};
 use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, EditBase, HostAction, HostError, Read, ReadResult, TaskConditions,
+    Change, ChangeResult, EditBase, HostError, Read, ReadResult, TaskConditions,
 };
 
 use crate::hosts::invalidation::written_path;
@@ -60,8 +60,7 @@ impl ItemConditions {
     pub(crate) fn request(&self, changes: &[Change]) -> Vec<Change> {
         let TaskConditions { reads, edits, uses_login_umask, .. } = &self.conditions;
         let is_needed = *uses_login_umask || !reads.is_empty() || !edits.is_empty();
-        let first =
-            is_needed.then(|| HostAction::Require(Box::new(self.conditions.clone())).into());
+        let first = is_needed.then(|| Change::Require(Box::new(self.conditions.clone())));
         first.into_iter().chain(changes.iter().cloned()).collect()
     }
 

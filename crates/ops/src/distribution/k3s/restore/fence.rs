@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceStage};
-use k3sup_rs_cluster::protocol::{Change, FileContent, HostAction};
+use k3sup_rs_cluster::protocol::{Change, FileContent};
 use k3sup_rs_core::error::Failure;
 
 use crate::client::put_file;
@@ -55,8 +55,8 @@ impl RestoreServer {
     async fn remove_drop_in(&mut self) -> Result<(), Failure> {
         let drop_in = self.fence_drop_in_path();
         let directory = drop_in.rsplit_once('/').map(|(directory, _)| directory.to_owned());
-        let rmdir = HostAction::RemoveEmptyDirectory { path: directory.unwrap_or_default() };
-        let changes = vec![Change::Remove { path: drop_in }, rmdir.into(), Change::ReloadUnits];
+        let rmdir = Change::RemoveEmptyDirectory { path: directory.unwrap_or_default() };
+        let changes = vec![Change::Remove { path: drop_in }, rmdir, Change::ReloadUnits];
         Ok(self.client.apply(changes).await?)
     }
 }

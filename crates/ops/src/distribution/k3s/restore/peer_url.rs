@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use k3sup_rs_cluster::fence::{FenceOperation, backup_dir_name};
-use k3sup_rs_cluster::protocol::HostAction;
+use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
@@ -25,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct PeerUrlUpdate {
     /// A second session, because the first one waits for the reset.
     client: HostClient<'static>,
-    action: HostAction,
+    action: Change,
 }
 
 impl PeerUrlUpdate {
@@ -54,12 +54,12 @@ impl PeerUrlUpdate {
         let client = HostClient::connect(&job.context.connector(&job.inventory)?, host).await?;
         let data_dir = server.location.layout.data_dir.clone();
         let url = server_url(&address.to_string(), PEER_PORT);
-        Ok(Some(Self { client, action: HostAction::SetK3sPeerUrl { data_dir, url } }))
+        Ok(Some(Self { client, action: Change::SetK3sPeerUrl { data_dir, url } }))
     }
 
     /// Retries until the reset has started etcd and removed the other members.
     pub(super) async fn apply(mut self) {
-        while self.client.apply(vec![self.action.clone().into()]).await.is_err() {
+        while self.client.apply(vec![self.action.clone()]).await.is_err() {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
