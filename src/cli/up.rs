@@ -38,6 +38,9 @@ pub(crate) struct Args {
     /// output. The events of `--output json` are always printed
     #[arg(long, short, conflicts_with = "verbose")]
     pub(crate) quiet: bool,
+    /// Create an empty cluster in the place of an earlier one whose data no server has
+    #[arg(long)]
+    allow_empty_cluster: bool,
     /// Rename the cluster of this name to the inventory's `cluster_name`
     #[arg(long, value_name = "NAME", value_parser = super::options::cluster_name)]
     from_cluster: Option<String>,
@@ -54,6 +57,7 @@ pub(crate) async fn run(mut args: Args) -> Result<(), Failure> {
     args.run.preflight = Preflight { skip: args.skip_preflight, force: args.force };
     args.run.quiet = args.quiet;
     let mut context = args.run.context_with(&[&args.review, &args.verification, &args.drain]);
+    context.options.allow_empty_cluster = args.allow_empty_cluster;
     context.options.from_cluster = args.from_cluster;
     let UpOutcome { inventory, credentials } = up(&context).await?;
     if args.run.output != Format::Text || args.quiet {

@@ -3,7 +3,8 @@
 use k3sup_rs_runner::envelope::OperationSpec;
 use serde_json::Value as Json;
 
-use crate::support::{Lab, shown};
+use crate::support::store::Store;
+use crate::support::{Lab, shown, wait_for};
 
 /// Returns the arguments that `command` needs.
 fn arguments(command: &str) -> &'static str {
@@ -64,4 +65,68 @@ fn another_operator_sees_the_changes() {
     assert_eq!(runs.len(), 2, "{runs:#?}");
     let run = lab.ok(["runs", "show", runs[0]["id"].as_str().unwrap(), "-i", lab.inventory_path()]);
     assert!(run.contains("snapshot.retention: 5 (default) → 60"), "{run}");
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn up_creates_no_empty_cluster_by_itself() {
+    const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
+    let lab = Lab::new(3, 0);
+    let data = |host| lab.host_dir(host).join("var/lib/k3sup");
+    let disk = |host| lab.dir.path().join(host);
+    let boot_without_disks = || {
+        lab.ok(["lab", "stop"].into_iter().chain(SERVERS));
+        for host in SERVERS {
+            std::fs::rename(data(host), disk(host)).unwrap();
+        }
+        lab.ok(["lab", "start"].into_iter().chain(SERVERS));
+    };
+    let orders = || wait_for("a read", || Store::of(&lab, &[1]).get("orders", false).ok());
+    lab.up(&[]);
+    wait_for("a write", || Store::of(&lab, &[1]).put("orders", "42").ok());
+
+    boot_without_disks();
+    assert_eq!(lab.run(["up", "-i", lab.inventory_path()]).status.code(), Some(6));
+    let refusal = lab.refused("up", &[], 6);
+    assert!(refusal.contains("run `k3sup-rs stop") && refusal.contains("`k3sup-rs start"));
+    lab.operate_ok(&["stop"]);
+    for host in SERVERS {
+        std::fs::remove_dir_all(data(host)).ok();
+        std::fs::rename(disk(host), data(host)).unwrap();
+    }
+    lab.operate_ok(&["start"]);
+    assert_eq!(orders().as_deref(), Some("42"));
+
+    boot_without_disks();
+    assert!(lab.refused("up", &["--check"], 6).contains("add --allow-empty-cluster"));
+    lab.up(&["--allow-empty-cluster"]);
+    assert_eq!(orders(), None);
+}
+
+#[test]
+#[ignore = "needs Git: run `cargo xtask test`"]
+fn up_reverts_no_commit_by_itself() {
+    let lab = Lab::new(1, 0);
+    let git = |line: &str| {
+        let mut git = std::process::Command::new("git");
+        git.current_dir(&lab.dir).args([
+            "-c",
+            "user.name=test",
+            "-c",
+            "user.email=test@example.test",
+        ]);
+        assert!(git.args(line.split(' ')).status().unwrap().success(), "{line}");
+    };
+    let access = || std::fs::read_to_string(lab.host_dir("server1").join("etc/access")).unwrap();
+    lab.add_vars("    files: [{dest: /etc/access, content: everyone}]\n");
+    ["init -q", "add inventory.yaml", "commit -qm grant"].into_iter().for_each(git);
+    lab.replace_in_inventory("everyone", "staff");
+    git("commit -qam revoke");
+    lab.up(&[]);
+
+    git("checkout -q HEAD~");
+    assert!(lab.refused("up", &[], 6).contains("add --allow-older-checkout"));
+    assert_eq!(access(), "staff");
+    lab.up(&["--allow-older-checkout"]);
+    assert_eq!(access(), "everyone");
 }

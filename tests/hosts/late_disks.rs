@@ -120,7 +120,7 @@ fn the_advice_for_an_empty_cluster_returns_the_data(fleet: &Fleet) {
     fleet.on(HOST, "systemctl stop k3sup; umount /var/lib/k3sup; sed -i /data-port/d /etc/fstab; systemctl daemon-reload");
     let output = fleet.run(&["up", "--yes", "-i", &fleet.inventory()]);
     let text = shown(&output);
-    assert!(output.status.success() && text.contains("creates an EMPTY cluster"), "{text}");
+    assert!(output.status.code() == Some(6) && text.contains("EMPTY cluster"), "{text}");
     assert!(
         text.contains("run `k3sup-rs stop")
             && text.contains(

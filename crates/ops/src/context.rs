@@ -40,7 +40,7 @@ pub struct RunOptions {
     pub forks: usize,
     /// The value of `ansible_verbosity`.
     pub verbosity: u8,
-    /// Confirms destructive steps without asking the observer.
+    /// Confirms destructive steps without asking the observer. Each risk has an option of its own.
     pub assume_yes: bool,
     /// Directory of playbooks and templates that override the built-in ones.
     pub playbook_dir: Option<PathBuf>,
@@ -58,6 +58,10 @@ pub struct RunOptions {
     pub search_paths: SharedSearchPaths,
     /// Applies the inventory despite evidence of a mistake, such as a missing file of variables.
     pub accept_inventory: bool,
+    /// Applies a checkout of the inventory that reverts a commit which was applied.
+    pub allow_older_checkout: bool,
+    /// Lets `up` create an empty cluster in the place of one whose data no server has.
+    pub allow_empty_cluster: bool,
     /// Keeps a change of a node, and continues, even if it harms the applications.
     pub keep_changes: bool,
     /// The cluster that the hosts record, if `up` is to rename it or `reset` is to erase them.
@@ -87,6 +91,8 @@ impl RunOptions {
             play_defaults: PlayDefaults::default(),
             search_paths: SharedSearchPaths::default(),
             accept_inventory: false,
+            allow_older_checkout: false,
+            allow_empty_cluster: false,
             keep_changes: false,
             from_cluster: None,
         }

@@ -24,6 +24,8 @@ pub(crate) fn envelope(
 ) -> Envelope {
     let mut envelope = Envelope::new(spec, journal::new_run_id().0, inventory.clone());
     envelope.accepts_inventory = context.options.accept_inventory;
+    envelope.allows_older_checkout = context.options.allow_older_checkout;
+    envelope.allows_empty_cluster = context.options.allow_empty_cluster;
     envelope.keeps_changes = context.options.keep_changes;
     envelope.assume_yes = context.options.assume_yes;
     envelope.from_cluster.clone_from(&context.options.from_cluster);

@@ -11,6 +11,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "limit",
             "extra-vars",
             "accept-inventory",
+            "allow-older-checkout",
             "vault-password-file",
             "ask-vault-pass",
             "vault-id",
@@ -74,7 +75,14 @@ mod tests {
     fn only_the_own_options_of_a_command_have_no_heading() {
         assert_eq!(
             options(&["up"], None),
-            ["skip-preflight", "force", "from-cluster", "keep-changes", "drain-force"]
+            [
+                "skip-preflight",
+                "force",
+                "allow-empty-cluster",
+                "from-cluster",
+                "keep-changes",
+                "drain-force"
+            ]
         );
         assert_eq!(options(&["os", "upgrade"], Some("Output")), ["verbose", "output"]);
     }

@@ -11,11 +11,15 @@ pub(in crate::cli) struct ReviewArgs {
     /// or an unset environment variable
     #[arg(long)]
     accept_inventory: bool,
+    /// Continue although this Git checkout of the inventory reverts a commit that was applied
+    #[arg(long)]
+    allow_older_checkout: bool,
 }
 
 impl SharedOptions for ReviewArgs {
     fn apply(&self, options: &mut RunOptions) {
         options.accept_inventory = self.accept_inventory;
+        options.allow_older_checkout = self.allow_older_checkout;
     }
 }
 

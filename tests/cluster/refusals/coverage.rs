@@ -110,7 +110,11 @@ const OTHERS: &[(&str, &[Reason])] = &[
         &[NeedsPods, FollowedIn("a_kubelet_with_pods_is_not_disabled")],
     ),
     ("runner/src/envelope/identify.rs", &[NeedsAnotherCluster; 3]),
-    ("runner/src/envelope/lost_data.rs", &[NeedsK3s]),
+    (
+        "runner/src/envelope/lost_data.rs",
+        &[FollowedIn("up_creates_no_empty_cluster_by_itself"), NeedsK3s],
+    ),
+    ("runner/src/envelope/review.rs", &[FollowedIn("up_reverts_no_commit_by_itself")]),
     ("runner/src/phases/bootstrap.rs", &[FollowedIn("run_all_advice")]),
     ("runner/src/phases/eviction.rs", &[NeedsPods]),
     ("runner/src/phases/server_roles.rs", &[NeedsK3s]),

@@ -1,11 +1,11 @@
-//! Keeps `up` from putting an empty cluster in the place of an earlier one without the user's knowledge.
+//! Keeps `up` from putting an empty cluster in the place of an earlier one without the user's consent.
 
 use k3sup_rs_cluster::bootstrap::Action;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
-use super::review::ask;
+use super::consent::{self, Risk};
 use super::{Envelope, SafetySnapshot};
 use crate::Run;
 use crate::token::configured_token;
@@ -21,8 +21,7 @@ fn ways_back() -> [Remedy; 2] {
     ]
 }
 
-/// Tells the user of the earlier cluster and its snapshots, if the run creates an empty one. A script may have erased
-/// the data on purpose, so only a user at a terminal is asked.
+/// Names the snapshots of an earlier cluster, and stops a run that would put an empty one in its place.
 pub(super) async fn check(
     run: &Run<'_>,
     envelope: &Envelope,
@@ -47,14 +46,9 @@ pub(super) async fn check(
         return refuse_to_move_the_agents(run, envelope);
     }
     let [put_back, restore] = ways_back();
-    run.context.warn(format!(
-        "no server has the cluster's data any more, so this run creates an EMPTY cluster; {}",
-        put_back.or(restore)
-    ));
-    if envelope.assume_yes {
-        return Ok(());
-    }
-    ask(run, "Create an empty cluster?").unwrap_or(Ok(()))
+    let message =
+        "no server has the cluster's data any more, so `up` can only create an EMPTY cluster";
+    consent::require(run, envelope, Risk::EmptyCluster, Refusal::new(message, put_back).or(restore))
 }
 
 /// Refuses to join the agents to a cluster that a server has created by itself, at a boot without its data. They would

@@ -17,6 +17,7 @@
 mod agent_settings;
 mod applied;
 mod components;
+mod consent;
 mod forecast;
 mod git;
 mod goal;
@@ -85,9 +86,13 @@ pub struct Envelope {
     pub subject: Option<String>,
     /// Whether the user accepts the inventory despite evidence of a slip.
     pub accepts_inventory: bool,
+    /// Whether the user wants to revert a later commit of the inventory.
+    pub allows_older_checkout: bool,
+    /// Whether the user wants an empty cluster in the place of one whose data no server has.
+    pub allows_empty_cluster: bool,
     /// Whether the user wants the changes even if they harm the applications.
     pub keeps_changes: bool,
-    /// Whether the user has answered the ordinary questions in advance.
+    /// Whether the user wants to be asked nothing. That accepts no risk.
     pub assume_yes: bool,
     /// The cluster that the user expects the hosts to record, instead of the inventory's.
     pub from_cluster: Option<String>,
@@ -142,6 +147,8 @@ impl Envelope {
             command_line: spec.command.to_owned(),
             subject: None,
             accepts_inventory: false,
+            allows_older_checkout: false,
+            allows_empty_cluster: false,
             keeps_changes: false,
             assume_yes: false,
             from_cluster: None,

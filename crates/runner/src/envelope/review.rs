@@ -12,6 +12,7 @@ use k3sup_rs_distribution::RunState as _;
 use serde_json::json;
 
 use super::applied::{AppliedRecord, Creation, Difference, DigestKey, Input, Slip, SlipSearch};
+use super::consent::{self, Risk};
 use super::forecast::{Forecast, expiring_snapshots, forecast};
 use super::git::Commit;
 use super::history::format_time;
@@ -117,7 +118,7 @@ pub(super) async fn review(
         canary::rank_agents(run, restarting, workloads);
     }
     crate::phases::shared_settings::plan(run, &shared_setting_hosts)?;
-    warn_about_old_checkout(run, envelope, &previous, &current, &plan)?;
+    stop_at_older_checkout(run, envelope, &previous, &current, &plan)?;
     let mut state = envelope.state.lock();
     (state.inputs, state.plan) = (Some(current), plan);
     state.forecast_applications = applications;
@@ -204,7 +205,7 @@ pub(super) async fn find_cause(
     if slips.is_empty() {
         return failure;
     }
-    let mut refusal = refusal(run, &slips, &previous);
+    let mut refusal = Risk::Slip.offer(refusal(run, &slips, &previous));
     refusal.hints.push(format!("as it is, the run would also fail: {}", failure.message));
     refusal.hints.retain(|hint| !failure.hints.contains(hint));
     refusal.hints.extend(failure.hints);
@@ -296,7 +297,7 @@ fn find_slips(
     .find()
 }
 
-fn refusal(run: &Run<'_>, slips: &BTreeSet<Slip>, previous: &AppliedRecord) -> Failure {
+fn refusal(run: &Run<'_>, slips: &BTreeSet<Slip>, previous: &AppliedRecord) -> Refusal {
     let reference = if previous.hosts.is_empty() {
         String::new()
     } else {
@@ -307,23 +308,7 @@ fn refusal(run: &Run<'_>, slips: &BTreeSet<Slip>, previous: &AppliedRecord) -> F
     let hints: BTreeSet<&str> = slips.iter().map(|slip| slip.hint).collect();
     let mut remedies = hints.into_iter().map(|hint| Remedy::manual(hint).then_again());
     let first = remedies.next().unwrap_or_else(|| Remedy::manual("correct the inventory"));
-    remedies
-        .fold(Refusal::new(run.context.masker.mask(&message), first), Refusal::or)
-        .or(Remedy::again_with("--accept-inventory").when("this is what you want"))
-        .nothing_changed()
-        .into()
-}
-
-/// Asks a user at a terminal. Returns `None` if there is none, or nothing is going to change.
-pub(super) fn ask(run: &Run<'_>, question: &str) -> Option<Result<(), Failure>> {
-    if run.context.options.check {
-        return None;
-    }
-    let answer = run.context.prompt(&format!("{question} [y/N]"), true)?;
-    Some(match answer.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::new(ExitCode::Declined, "not confirmed; nothing was changed")),
-    })
+    remedies.fold(Refusal::new(run.context.masker.mask(&message), first), Refusal::or)
 }
 
 fn stop_at_slips(
@@ -332,17 +317,13 @@ fn stop_at_slips(
     slips: &BTreeSet<Slip>,
     previous: &AppliedRecord,
 ) -> Result<(), Failure> {
-    if slips.is_empty() || envelope.accepts_inventory {
-        for slip in slips {
-            run.context.warn(format!("accepted: {}", slip.message));
-        }
+    if slips.is_empty() {
         return Ok(());
     }
-    let refusal = refusal(run, slips, previous);
-    ask(run, &format!("{}\nApply it anyway?", refusal.message)).unwrap_or(Err(refusal))
+    consent::require(run, envelope, Risk::Slip, refusal(run, slips, previous))
 }
 
-fn warn_about_old_checkout(
+fn stop_at_older_checkout(
     run: &Run<'_>,
     envelope: &Envelope,
     previous: &AppliedRecord,
@@ -355,15 +336,14 @@ fn warn_about_old_checkout(
     if plan.is_empty() || !commit.is_older_than(applied, &run.fleet.directory) {
         return Ok(());
     }
-    run.context.warn(format!(
+    let message = format!(
         "this checkout ({commit}) is older than the commit {applied} that {} applied at {}, and \
          reverts it: {}",
         previous.by,
         format_time(previous.unix_s),
         list(&plan.lines())
-    ));
-    if envelope.accepts_inventory || envelope.assume_yes {
-        return Ok(());
-    }
-    ask(run, "Apply the older checkout?").unwrap_or(Ok(()))
+    );
+    let update = Remedy::manual("update the checkout, for example with `git pull`").then_again();
+    let refusal = Refusal::new(run.context.masker.mask(&message), update);
+    consent::require(run, envelope, Risk::OlderCheckout, refusal)
 }

@@ -77,6 +77,9 @@ struct Project {
     options: Options,
     extra: ExtraVars,
     accepts_inventory: bool,
+    allows_older_checkout: bool,
+    allows_empty_cluster: bool,
+    assume_yes: bool,
     keeps_changes: bool,
     from_cluster: Option<&'static str>,
     screen: Screen,
@@ -116,6 +119,9 @@ impl Project {
             options: Options::default(),
             extra: ExtraVars::new(),
             accepts_inventory: false,
+            allows_older_checkout: false,
+            allows_empty_cluster: false,
+            assume_yes: false,
             keeps_changes: false,
             from_cluster: None,
             screen: Screen::default(),
@@ -193,6 +199,9 @@ impl Project {
             envelope.command_line += " --all";
         }
         envelope.accepts_inventory = self.accepts_inventory;
+        envelope.allows_older_checkout = self.allows_older_checkout;
+        envelope.allows_empty_cluster = self.allows_empty_cluster;
+        envelope.assume_yes = self.assume_yes;
         envelope.keeps_changes = self.keeps_changes;
         envelope.from_cluster = self.from_cluster.map(str::to_owned);
         Ok(envelope)

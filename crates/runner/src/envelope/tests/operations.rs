@@ -218,14 +218,25 @@ fn only_a_run_without_changes_gives_its_sessions_back() {
 }
 
 #[test]
-fn up_says_that_a_cluster_without_its_data_starts_empty() {
+fn only_its_option_or_a_yes_at_a_terminal_creates_an_empty_cluster() {
     for distribution in DISTRIBUTIONS {
-        let mut project = Project::running(distribution, &["s1"], "{}");
-        assert!(!project.has_warning("EMPTY"));
-        project.world().host("s1").running = false;
-        project.world().host("s1").disk = None;
-        project.up().unwrap();
-        assert!(project.has_warning("creates an EMPTY cluster"), "{:?}", project.screen.warnings);
+        let mut lost = Project::running(distribution, &["s1"], "{}");
+        assert!(!lost.has_warning("EMPTY"));
+        lost.world().host("s1").running = false;
+        lost.world().host("s1").disk = None;
+        lost.fork().assert_refused("EMPTY cluster");
+
+        let mut project = lost.fork();
+        (project.accepts_inventory, project.keeps_changes, project.options.force) =
+            (true, true, true);
+        (project.assume_yes, project.screen.answer) = (true, Some("y"));
+        project.assert_refused("EMPTY cluster");
+        (project.assume_yes, project.screen.answer) = (false, Some(""));
+        assert_eq!(project.up().unwrap_err().code, ExitCode::Declined);
+
+        project.screen.answer = Some("y");
+        lost.allows_empty_cluster = true;
+        assert!(project.up().unwrap().changed && lost.up().unwrap().changed);
     }
 }
 

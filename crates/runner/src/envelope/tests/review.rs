@@ -289,7 +289,7 @@ fn secrets_reach_neither_the_record_nor_the_plan() {
 
 #[test]
 #[ignore = "needs Git: run `cargo xtask test`"]
-fn an_older_checkout_is_named_with_what_it_reverts() {
+fn an_older_checkout_is_refused_with_what_it_reverts() {
     let mut project = cluster(SNAPSHOT);
     let dir = project.dir.path().to_owned();
     let git = |line: &str| {
@@ -306,8 +306,12 @@ fn an_older_checkout_is_named_with_what_it_reverts() {
     project.screen.answer = Some("n");
     assert_eq!(project.up().unwrap_err().code, ExitCode::Declined);
     project.screen.answer = None;
-    project.up().unwrap();
-    assert!(project.has_warning("reverts it: snapshot.retention: 90 → 60"));
+    project.assert_refused("reverts it: snapshot.retention: 90 → 60");
+    (project.assume_yes, project.accepts_inventory) = (true, true);
+    project.assert_refused("reverts it");
+    project.allows_older_checkout = true;
+    assert!(project.up().unwrap().changed);
+    project.allows_older_checkout = false;
     git("checkout -q -");
     project.up().unwrap();
     assert!(!project.has_warning("older"));
@@ -317,8 +321,7 @@ fn an_older_checkout_is_named_with_what_it_reverts() {
     std::thread::sleep(std::time::Duration::from_secs(1));
     project.edit(SITE, "90", "60");
     ["init -q", "add .", "commit -qm third"].into_iter().for_each(git);
-    project.up().unwrap();
-    assert!(project.has_warning("reverts it"));
+    project.assert_refused("reverts it");
 }
 
 #[test]
