@@ -110,8 +110,7 @@ pub static K3S: &[(&str, &str)] = embed![
     "k3s/verify.yml",
 ];
 
-/// The playbooks that both distributions use. Only overrides import `rollback.yml`, `start-finish.yml`,
-/// `upgrade-finish.yml` and `upgrade-restart.yml`.
+/// The playbooks that both distributions use.
 pub static SHARED: &[(&str, &str)] = embed![
     "api-access.yml",
     "await-new-server.yml",
@@ -169,17 +168,13 @@ pub static SHARED: &[(&str, &str)] = embed![
     "resume-applications.yml",
     "resume-service.yml",
     "rollback-files.yml",
-    "rollback.yml",
     "rotate-on-node.yml",
     "snapshot-directory.yml",
-    "start-finish.yml",
     "start.yml",
     "stop-containers-at-shutdown.yml",
     "stop.yml",
     "unblock-service.yml",
     "unlimited-restarts.yml",
-    "upgrade-finish.yml",
-    "upgrade-restart.yml",
     "virtual-ip/check.yml",
     "virtual-ip/configure.yml",
     "virtual-ip/install.yml",

@@ -7,9 +7,6 @@
   serial: 1
   any_errors_fatal: true
   tasks:
-    # An override of the next file may be from a release in which it relied on this.
-    - name: Wait for a running re-encryption
-      import_tasks: k3s/reencryption-wait.yml
     - name: Restart the service
       import_tasks: k3s/restart-server.yml
 

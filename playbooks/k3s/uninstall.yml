@@ -46,7 +46,6 @@
     expand_argument_vars: false
     stdin: |
       {% include 'remove-tree.sh.j2' %}
-      {% set has_tree_functions = true %}
       {% include 'k3s/remove-files.sh.j2' %}
       remove_data "$1"
       remove_configuration

@@ -30,27 +30,12 @@ impl Phase {
             _ => return None,
         })
     }
-
-    /// The fallback for overrides that were copied from playbooks without tags.
-    fn from_legacy_name(play: &str, task: &str) -> Option<Self> {
-        Some(match task {
-            "Stop" if play == "The quorum is lost" => Self::Inject(DrillFailureKind::QuorumLost),
-            "Stop" => Self::Inject(DrillFailureKind::Stopped),
-            "Kill" => Self::Inject(DrillFailureKind::Killed),
-            "Stop the load balancer" => Self::Inject(DrillFailureKind::LoadBalancer),
-            "Start" => Self::Start,
-            "Back" => Self::Recovered,
-            _ => return None,
-        })
-    }
 }
 
 /// The failures of a drill so far. Times are milliseconds since its start.
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
     failures: Vec<InjectedFailure>,
-    play: String,
-    task: String,
     task_started_ms: u64,
     phase: Option<Phase>,
 }
@@ -59,11 +44,7 @@ impl Timeline {
     /// Records an event that happened at `at_ms`.
     fn event(&mut self, at_ms: u64, event: &Event) {
         match event {
-            Event::Play { name, .. } => self.play.clone_from(name),
-            Event::Task { name, .. } => {
-                self.task.clone_from(name);
-                (self.task_started_ms, self.phase) = (at_ms, None);
-            }
+            Event::Task { .. } => (self.task_started_ms, self.phase) = (at_ms, None),
             Event::Result(result) if matches!(result.status, Status::Ok | Status::Changed) => {
                 self.task_succeeded(at_ms, &result.host);
             }
@@ -73,8 +54,7 @@ impl Timeline {
 
     /// Records the tags of the task that has just started.
     fn task_tags(&mut self, tags: &[String]) {
-        let tagged = tags.iter().find_map(|tag| Phase::from_tag(tag));
-        self.phase = tagged.or_else(|| Phase::from_legacy_name(&self.play, &self.task));
+        self.phase = tags.iter().find_map(|tag| Phase::from_tag(tag));
         if self.phase == Some(Phase::Start) {
             self.recovery_started(self.task_started_ms);
         }
@@ -137,28 +117,25 @@ mod tests {
 
     use super::*;
 
-    /// A task: its play, former name, tag, start time, and the end time on each host.
-    type Task = (&'static str, &'static str, &'static str, u64, &'static [(u64, &'static str)]);
+    /// A task: its tag, start time, and the end time on each host.
+    type Task = (&'static str, u64, &'static [(u64, &'static str)]);
 
-    const KILLED: &str = "Each server is killed: server1";
-    const QUORUM: &str = "The quorum is lost";
     const TASKS: [Task; 7] = [
-        (KILLED, "Kill", "verify_kill", 10, &[(12, "server1")]),
-        (KILLED, "Start", "verify_start", 13, &[(14, "server1")]),
-        (KILLED, "Back", "verify_recovered", 15, &[(20, "server1")]),
-        (QUORUM, "Stop", "verify_stop_quorum", 30, &[(31, "server1"), (35, "server2")]),
-        (QUORUM, "Start", "verify_start", 50, &[]),
-        (QUORUM, "Back", "verify_recovered", 55, &[(60, "server1"), (61, "server3")]),
-        ("Each server is stopped: server1", "Stop", "verify_stop", 70, &[(71, "server1")]),
+        ("verify_kill", 10, &[(12, "server1")]),
+        ("verify_start", 13, &[(14, "server1")]),
+        ("verify_recovered", 15, &[(20, "server1")]),
+        ("verify_stop_quorum", 30, &[(31, "server1"), (35, "server2")]),
+        ("verify_start", 50, &[]),
+        ("verify_recovered", 55, &[(60, "server1"), (61, "server3")]),
+        ("verify_stop", 70, &[(71, "server1")]),
     ];
 
-    fn assert_failures_are_found(is_tagged: bool) {
+    #[test]
+    fn tags_identify_failures_whatever_the_tasks_are_named() {
         let mut timeline = Timeline::default();
-        let name = |former: &str| if is_tagged { "Renamed" } else { former }.to_owned();
-        for (play, task, tag, started_ms, results) in TASKS {
-            timeline.event(started_ms, &Event::Play { name: name(play), hosts: Vec::new() });
-            timeline.event(started_ms, &Event::Task { name: name(task), handler: false });
-            timeline.task_tags(is_tagged.then(|| tag.to_owned()).as_slice());
+        for (tag, started_ms, results) in TASKS {
+            timeline.event(started_ms, &Event::Task { name: "Any".to_owned(), handler: false });
+            timeline.task_tags(&[tag.to_owned()]);
             for (at_ms, host) in results {
                 let result = TaskResult { host: (*host).to_owned(), ..TaskResult::default() };
                 timeline.event(*at_ms, &Event::Result(Box::new(result)));
@@ -178,15 +155,5 @@ mod tests {
             [DrillFailureKind::Killed, DrillFailureKind::QuorumLost, DrillFailureKind::Stopped]
         );
         assert_eq!(found[1].hosts, ["server1", "server2"]);
-    }
-
-    #[test]
-    fn tags_identify_failures_whatever_the_tasks_are_named() {
-        assert_failures_are_found(true);
-    }
-
-    #[test]
-    fn untagged_overrides_are_recognised_by_their_task_names() {
-        assert_failures_are_found(false);
     }
 }

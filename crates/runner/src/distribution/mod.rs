@@ -1,9 +1,7 @@
 //! Selects the distribution. No other module of the runner refers to K3s or the built-in node.
 
-mod former_names;
 mod run_state;
 
-pub(crate) use former_names::{add_variable_aliases, renamed_playbook};
 use k3sup_rs_ansible::playbook::Playbook;
 pub(crate) use k3sup_rs_builtin::server_keys;
 use k3sup_rs_builtin::{BuiltInProvisioner, BuiltInReads};

@@ -12,7 +12,7 @@ use k3sup_rs_core::fs::expand_home;
 use super::local_files::{LocalContent, LocalFiles};
 use super::python::Python;
 use super::source_files::{display_path, read, source_file};
-use crate::distribution::{embedded_files, playbook_names, renamed_playbook};
+use crate::distribution::{embedded_files, playbook_names};
 use crate::hosts::fleet::Fleet;
 use crate::inspect::is_local_host;
 
@@ -47,16 +47,16 @@ pub struct SharedSearchPaths {
 
 /// A directory whose files override built-in ones.
 #[derive(Clone, Debug)]
-struct OverrideDirectory {
+pub(super) struct OverrideDirectory {
     path: PathBuf,
     /// Whether the user specified the directory, in which case its top-level files count too. In
     /// the implicit working directory, only `playbooks`, `templates` and `files` are searched.
-    is_explicit: bool,
+    pub(super) is_explicit: bool,
 }
 
 impl OverrideDirectory {
     /// Returns the candidate paths for the file `name` of this `kind`.
-    fn candidates(&self, kind: &str, name: &str) -> Vec<PathBuf> {
+    pub(super) fn candidates(&self, kind: &str, name: &str) -> Vec<PathBuf> {
         let (top_level, in_subdirectory) = (self.path.join(name), self.path.join(kind).join(name));
         match (self.is_explicit, kind) {
             (true, "playbooks") => vec![top_level, in_subdirectory],
@@ -189,20 +189,17 @@ impl Library {
             let file = SourceFile { name: name.to_owned(), text: text.clone(), directory };
             return Ok(LibraryFile { file, origin: "typed".to_owned(), replaces: false });
         }
-        let Some([current, former]) = renamed_playbook(name) else {
-            return self.find("playbooks", name, name);
-        };
-        let is_on_disk = |found: &LibraryFile| found.origin != LibraryFile::BUILT_IN;
-        let requested = self.find("playbooks", name, current)?;
-        let other =
-            self.find("playbooks", if name == current { former } else { current }, current)?;
-        if requested.replaces && other.replaces && requested.file.text != other.file.text {
-            return Err(format!(
-                "both {} and {} override {current}, formerly {former}; keep one of them",
-                requested.origin, other.origin
-            ));
-        }
-        Ok(if is_on_disk(&requested) { requested } else { other })
+        self.find("playbooks", name)
+    }
+
+    /// Returns the directory whose files override built-in ones, if there is one.
+    pub(super) fn override_directory(&self) -> Option<&OverrideDirectory> {
+        self.directories.first().filter(|_| !self.is_user_defined)
+    }
+
+    /// Returns whether the user has replaced the built-in playbook file `name`.
+    pub(crate) fn is_overridden(&self, name: &str) -> bool {
+        !self.playbook(name).is_ok_and(|file| !file.replaces)
     }
 
     /// Returns the name and the origin of each built-in file that a different one overrides.
@@ -223,7 +220,7 @@ impl Library {
 
     /// Returns the template `name`, for example `server.yaml.j2`.
     pub fn template(&self, name: &str) -> Result<LibraryFile, String> {
-        self.find("templates", name, name)
+        self.find("templates", name)
     }
 
     /// Returns the template `name` for a task defined at `location`.
@@ -316,8 +313,8 @@ impl Library {
         });
     }
 
-    /// Returns the file `name` from the disk, or else the embedded file `built_in_name`.
-    fn find(&self, kind: &str, name: &str, built_in_name: &str) -> Result<LibraryFile, String> {
+    /// Returns the file `name` from the disk, or else the embedded one.
+    fn find(&self, kind: &str, name: &str) -> Result<LibraryFile, String> {
         if !is_safe_name(name) {
             let reason = if self.is_user_defined {
                 "there is no such file"
@@ -326,7 +323,7 @@ impl Library {
             };
             return Err(reason.to_owned());
         }
-        let path = format!("{kind}/{built_in_name}");
+        let path = format!("{kind}/{name}");
         let built_in =
             embedded_files().find(|(embedded_path, _)| *embedded_path == path).map(|(_, text)| {
                 LibraryFile {

@@ -4,10 +4,10 @@ mod balancers;
 mod bootstrap;
 mod lookahead;
 mod node_files;
+mod overrides;
 mod phases;
 mod rolling;
 mod shared_files;
-mod stale_overrides;
 mod syntax;
 mod task_errors;
 

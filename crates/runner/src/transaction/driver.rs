@@ -12,8 +12,7 @@ use super::judge::{self, Subject, Verified};
 use super::node::{Kind, Node, Setback};
 use super::stage::{Stage, StepFailure};
 use super::{
-    adapter, api, applies, batches, conditions, drains, drop_ins, metadata, packaged, rollout,
-    steps,
+    api, applies, batches, conditions, drains, drop_ins, metadata, packaged, rollout, steps,
 };
 use crate::Run;
 use crate::envelope::progress;
@@ -168,9 +167,6 @@ impl Driver<'_, '_, '_> {
     }
 
     async fn restart(&mut self) -> Result<(), Failure> {
-        if self.kind == Kind::Release && adapter::restart_release(self).await? {
-            return Ok(());
-        }
         self.attempt(Node::restarts, steps::restart(self.kind), Setback::NotStarted).await?;
         self.attempt(Node::has_only_to_be_judged, steps::start(), Setback::NotStarted).await
     }
@@ -192,9 +188,6 @@ impl Driver<'_, '_, '_> {
     }
 
     async fn return_to_service(&mut self) -> Result<(), Failure> {
-        if self.kind == Kind::Release {
-            adapter::finish_release(self).await?;
-        }
         self.uncordon_batch().await;
         let awaited = self.await_reversible().await?;
         for is_awaited in [true, false] {

@@ -14,11 +14,10 @@
 //! | `packaged` | Warns of edits that the start of a K3s server undoes |
 //! | `rollout` | Keeps the previous files of the nodes that have passed |
 //! | `metadata` | Labels and taints |
-//! | `adapter` | Overrides that restart nodes themselves |
+//! | `undeclared` | Stops and starts outside a `node_disruption` |
 //!
 //! A task that notifies `restart the node` declares new settings, so the baseline precedes it.
 
-mod adapter;
 pub(crate) mod api;
 mod batches;
 pub(crate) mod canary;
@@ -42,6 +41,7 @@ mod steps;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod undeclared;
 mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -200,7 +200,7 @@ pub(crate) async fn check_metadata(run: &mut Run<'_>, edits_objects: bool) -> Re
     Ok(())
 }
 
-/// Performs the steps that must precede the planned `jobs`, and fails the jobs that must not run.
+/// Performs the steps that must precede the planned `jobs`.
 /// They may take long, so the safety checks follow them.
 pub(crate) fn before_task<'a>(
     run: &'a mut Run<'_>,
@@ -208,6 +208,9 @@ pub(crate) fn before_task<'a>(
     jobs: &'a mut [Job],
 ) -> LocalBoxFuture<'a, Result<(), Failure>> {
     Box::pin(async move {
+        if !run.transactions.is_driving {
+            undeclared::refuse_restarts(run, step, jobs)?;
+        }
         if applies(run) {
             drains::check_before_start(run, jobs).await;
         }
@@ -231,7 +234,7 @@ pub(crate) fn before_task<'a>(
             metadata::remove_taints(run).await?;
             judge::begin(run, index, true).await?;
         }
-        adapter::before_task(run, step, jobs).await
+        undeclared::before_task(run, step, jobs).await
     })
 }
 
@@ -248,7 +251,7 @@ pub(crate) async fn before_changes(
         run.transactions.open.entry(index).and_modify(|it| it.is_due = false);
         judge::store_baseline(run, index, false).await?;
     }
-    adapter::before_changes(run, step, jobs).await
+    undeclared::before_changes(run, step, jobs).await
 }
 
 /// Verifies the nodes that were left for the end of the run.
@@ -256,7 +259,7 @@ pub(crate) async fn after_plays(run: &mut Run<'_>) -> Result<(), Failure> {
     if std::mem::take(&mut run.transactions.judges_last) { after_wave(run).await } else { Ok(()) }
 }
 
-/// Verifies the nodes that an earlier run, an override or a command of the node itself has disrupted.
+/// Verifies the nodes that an earlier run, a repair or a command of the node itself has disrupted.
 pub(crate) async fn after_wave(run: &mut Run<'_>) -> Result<(), Failure> {
     let (mut due, mut relabelled) = (Vec::new(), Vec::new());
     run.transactions.open.retain(|_, it| it.is_stored);

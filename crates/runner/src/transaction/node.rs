@@ -60,8 +60,6 @@ pub(super) enum Setback {
     /// The node runs, but was not uncordoned, or its workloads or hook have failed.
     NotReturned(StepFailure),
     Harmed(Rejection),
-    /// An override has undone the change, and describes the result with this message.
-    Reported(String),
 }
 
 /// One node of a disruption.

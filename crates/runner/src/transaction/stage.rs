@@ -6,7 +6,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
 use serde_json::{Value as Json, json};
 
-use super::{adapter, steps};
+use super::steps;
 use crate::execution::play::PlayState;
 use crate::{Library, Run};
 
@@ -51,7 +51,7 @@ impl Stage<'_, '_, '_> {
         hosts: &[usize],
     ) -> Result<Vec<StepFailure>, Failure> {
         let mut failures = self.run_tasks(steps::import(name, &vars), hosts).await?;
-        if !hosts.is_empty() && adapter::is_overridden(self.run, name) {
+        if !hosts.is_empty() && self.run.context.library.is_overridden(name) {
             let mut hosts = hosts.to_vec();
             hosts.retain(|host| failures.iter().all(|failure| failure.host != *host));
             if let Some(vars) = vars.as_object_mut() {

@@ -10,7 +10,7 @@ use super::driver::Driver;
 use super::drop_ins::EditedDropIn;
 use super::node::{Kind, Node, Setback};
 use super::stage::StepFailure;
-use super::{adapter, judge, keep_remedy, rollout, steps};
+use super::{judge, keep_remedy, rollout, steps};
 use crate::execution::job::ItemOutcome;
 use crate::hosts::host::HostRun;
 
@@ -66,12 +66,12 @@ impl Driver<'_, '_, '_> {
                 self.roll_back_release(node, &failure).await?
             }
             Setback::NotStarted(StepFailure { message, .. }) if node.has_previous_files => {
-                let result = self.roll_back_settings(node, &message).await?;
+                let result = self.roll_back_settings(node).await?;
                 let cause = message.trim_end_matches('.');
                 format!("{name} did not start with the new settings: {cause}. {result}")
             }
             Setback::Harmed(judge::Rejection { message }) if node.has_previous_files => {
-                let result = self.roll_back_settings(node, &message).await?;
+                let result = self.roll_back_settings(node).await?;
                 format!("{name} was harmed by the new settings: {message}. {result}")
             }
             Setback::NotStarted(StepFailure { message, .. })
@@ -91,7 +91,6 @@ impl Driver<'_, '_, '_> {
             Setback::NotStarted(failure) | Setback::NotReturned(failure) => {
                 format!("the step \"{}\" failed on {name}", failure.task)
             }
-            Setback::Reported(message) => self.end_failed_upgrade(node, message, false).await?,
         })
     }
 
@@ -266,25 +265,23 @@ impl Driver<'_, '_, '_> {
     }
 
     /// Returns a node and the earlier ones of its play to their previous files, and describes the result.
-    async fn roll_back_settings(&mut self, node: &Node, cause: &str) -> Result<String, Failure> {
+    async fn roll_back_settings(&mut self, node: &Node) -> Result<String, Failure> {
         let index = node.index;
         let paths = rollout::previous_paths(self.stage.run, index).join(", ");
         self.stage.run.transactions.moved.clear();
-        let (mut reversal, mut result) = (Reversal::default(), Ok(()));
-        if !adapter::roll_back_settings(self, index, cause).await? {
-            result = self.restore_files(index).await?;
-            // These exit while the only etcd server restarts, and start again only with its settings.
-            let dependents = rollout::dependent_servers(self.stage.run, index);
-            for dependent in dependents.iter().filter(|it| **it != index) {
-                rollout::reopen(self.stage.run, *dependent).await?;
-                drop(self.restore_files(*dependent).await?);
-            }
-            if result.is_ok() && dependents.contains(&index) {
-                self.revert(rollout::revertible(self.stage.run), &mut reversal).await?;
-            }
-            if result.is_ok() {
-                result = self.resume_with_previous_files(index).await?;
-            }
+        let mut reversal = Reversal::default();
+        let mut result = self.restore_files(index).await?;
+        // These exit while the only etcd server restarts, and start again only with its settings.
+        let dependents = rollout::dependent_servers(self.stage.run, index);
+        for dependent in dependents.iter().filter(|it| **it != index) {
+            rollout::reopen(self.stage.run, *dependent).await?;
+            drop(self.restore_files(*dependent).await?);
+        }
+        if result.is_ok() && dependents.contains(&index) {
+            self.revert(rollout::revertible(self.stage.run), &mut reversal).await?;
+        }
+        if result.is_ok() {
+            result = self.resume_with_previous_files(index).await?;
         }
         let mut text = match result {
             Ok(()) => {
@@ -356,7 +353,7 @@ impl Driver<'_, '_, '_> {
     pub(super) async fn roll_back_repairs(&mut self) -> Result<(), Failure> {
         let mut nodes = std::mem::take(&mut self.nodes);
         for node in &mut nodes {
-            let text = self.roll_back_settings(node, "the repair failed").await?;
+            let text = self.roll_back_settings(node).await?;
             let is_done = rollout::previous_paths(self.stage.run, node.index).is_empty();
             node.outcome.result.insert("rolled_back".to_owned(), is_done.into());
             node.outcome.result.insert("summary".to_owned(), text.into());

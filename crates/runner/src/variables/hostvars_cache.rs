@@ -13,7 +13,7 @@ use k3sup_rs_cluster::layout::Role;
 use serde_json::{Value as Json, json};
 
 use crate::cluster::{ClusterState, VARS_AFTER_FACTS};
-use crate::distribution::{add_variable_aliases, server_keys};
+use crate::distribution::server_keys;
 use crate::hosts::fleet::{Fleet, FleetHost};
 use crate::hosts::host::HostRun;
 
@@ -207,7 +207,6 @@ impl SharedHostInputs {
             }
             // What a user's playbook has not observed is undefined, like facts in Ansible.
             cluster_vars.retain(|_, var| !(self.is_user_defined && matches!(var, Var::Unknown)));
-            add_variable_aliases(&mut cluster_vars, &host.vars, &self.fleet.extra);
             vars.push(cluster_vars);
         }
         if self.is_user_defined && fact_vars.is_none() {

@@ -22,8 +22,8 @@ const INTERNAL: &str = "k3sup_api_host k3sup_api_servers k3sup_files k3sup_host_
     k3s_has_agent_token k3s_adopted k3s_new_settings k3s_server_url k3s_settings \
     k3s_source k3sup_network node_directories node_files withheld_files \
     k3s_unknown_settings leaving_host leaving_node k3sup_firewall_rules reboot_all reboot_never run \
-    binary_installed k3sup_start maintenance_awaited maintenance_drains \
-    has_tree_functions server_settings upgrade_to verify_seconds verify_stopped with_token";
+    maintenance_awaited maintenance_drains \
+    server_settings upgrade_to verify_seconds verify_stopped with_token";
 
 /// The keywords whose values are expressions without braces.
 const CONDITIONS: [&str; 5] = ["when", "until", "that", "failed_when", "changed_when"];
@@ -156,7 +156,7 @@ fn sources_of_up() -> (String, String) {
     let is_product = |path: &PathBuf| {
         let name = path.strip_prefix(&root).unwrap().to_str().unwrap();
         path.extension().is_some_and(|it| it == "rs")
-            && !["tests", "fake", "preview", "former_names"].iter().any(|it| name.contains(it))
+            && !["tests", "fake", "preview"].iter().any(|it| name.contains(it))
     };
     let paths = CODE_OF_UP.iter().flat_map(|it| files(&root.join("crates").join(it)));
     let code: String = paths.filter(is_product).map(|path| code_in(&path, &["//"])).collect();

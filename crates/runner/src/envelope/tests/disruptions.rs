@@ -192,18 +192,8 @@ fn an_emptied_task_file_removes_no_drain_verification_or_rollback() {
     let cluster = serving(Distribution::K3s, &HOSTS);
     let files = crate::distribution::embedded_files();
     // Only these lie on the way of a disruption. Without one that declares it, nothing is disrupted.
-    let parts = [
-        "maintenance-",
-        "rollback",
-        "start-finish",
-        "hook",
-        "unblock",
-        "upgrade-restart",
-        "upgrade-finish",
-        "release/",
-        "passwd",
-        "reencryption",
-    ];
+    let parts =
+        ["maintenance-", "rollback", "hook", "unblock", "release/", "passwd", "reencryption"];
     let paths = files.map(|(path, _)| *path).filter(|path| path.starts_with("playbooks/"));
     for path in paths.filter(|path| parts.iter().any(|part| path.contains(part))) {
         let emptied = |command| {
