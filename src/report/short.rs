@@ -377,24 +377,9 @@ pub(super) fn wrapped(text: &str, indent: usize, width: Option<usize>) -> String
     let available_width = width
         .and_then(|width| width.checked_sub(indent))
         .filter(|available_width| *available_width >= WRAP_WIDTH_MIN);
-    let available_width = available_width.unwrap_or(usize::MAX);
-    let mut lines = Vec::new();
-    for paragraph in text.lines() {
-        let mut line = String::new();
-        let mut columns = 0;
-        for word in paragraph.split(' ') {
-            let word_width = word.chars().count() + 1;
-            if columns > 0 && columns + word_width > available_width {
-                lines.push(std::mem::take(&mut line));
-                columns = 0;
-            }
-            if columns > 0 {
-                line.push(' ');
-            }
-            line.push_str(word);
-            columns += word_width;
-        }
-        lines.push(line);
-    }
+    let options = textwrap::Options::new(available_width.map_or(usize::MAX, |width| width - 1))
+        .break_words(false)
+        .word_splitter(textwrap::WordSplitter::NoHyphenation);
+    let lines = textwrap::wrap(text.trim_suffix('\n'), options);
     lines.join(&format!("\n{}", " ".repeat(indent)))
 }

@@ -2,63 +2,58 @@
 //!
 //! INI inventories have a different grammar and are parsed by [`crate::inventory`].
 
-/// The syntax of one kind of INI file.
-#[derive(Clone, Copy, Debug)]
-pub struct Dialect {
-    /// The text that starts a comment after a value.
-    inline_comment: Option<&'static str>,
-    /// Whether a header may have spaces around its name and text after it.
-    lenient_headers: bool,
+/// A header, or an entry with its continuation lines.
+#[derive(Debug)]
+pub(crate) struct Line<'a> {
+    /// The 1-based line and column at which it starts.
+    pub(crate) number: usize,
+    pub(crate) column: usize,
+    pub(crate) content: Content<'a>,
 }
 
-/// A section of an INI file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Section<'a> {
-    /// The name in the header, or `None` for the entries before the first header.
-    pub name: Option<&'a str>,
-    /// The keys and values in file order, including repeated keys.
-    pub entries: Vec<(String, String)>,
+#[derive(Debug)]
+pub(crate) enum Content<'a> {
+    Header(&'a str),
+    /// A key as it is written, and its value. A line without a delimiter is a key without a value.
+    Entry(&'a str, Option<String>),
 }
 
-impl Dialect {
-    /// The syntax of `ansible.cfg`.
-    pub const CONFIG: Self = Self { inline_comment: Some(" ;"), lenient_headers: true };
-
-    /// The syntax of the files in `/etc/ansible/facts.d`.
-    pub(crate) const LOCAL_FACTS: Self = Self { inline_comment: None, lenient_headers: false };
-
-    /// Returns the sections of `text` in file order. Invalid lines are ignored.
-    ///
-    /// The first section has no name and may be empty. A repeated header starts a new section.
-    pub fn parse(self, text: &str) -> Vec<Section<'_>> {
-        let mut sections = vec![Section { name: None, entries: Vec::new() }];
-        for line in text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])) {
-            if let name @ Some(_) = self.parse_header(line) {
-                sections.push(Section { name, entries: Vec::new() });
-            } else if let Some(section) = sections.last_mut() {
-                section.entries.extend(self.parse_entry(line));
+/// Returns the headers and entries of `text`. The caller decides which of them are valid.
+/// `inline_comment` starts a comment within a line.
+pub(crate) fn parse<'a>(text: &'a str, inline_comment: Option<&str>) -> Vec<Line<'a>> {
+    let mut lines: Vec<Line<'a>> = Vec::new();
+    let mut blank_lines = 0;
+    for (number, raw) in (1..).zip(text.lines()) {
+        if raw.trim_start().starts_with(['#', ';']) {
+            continue;
+        }
+        let commented = inline_comment.and_then(|start| raw.split_once(start));
+        let line = commented.map_or(raw, |(line, _)| line).trim();
+        if line.is_empty() {
+            blank_lines += 1;
+            continue;
+        }
+        let breaks = 1 + std::mem::take(&mut blank_lines);
+        let column = 1 + raw.chars().take_while(|letter| letter.is_whitespace()).count();
+        match lines.last_mut() {
+            Some(Line { column: outer, content: Content::Entry(_, Some(value)), .. })
+                if column > *outer =>
+            {
+                value.extend([&"\n".repeat(breaks), line]);
             }
-        }
-        sections
-    }
-
-    /// Returns the section name if `line` is a header.
-    fn parse_header(self, line: &str) -> Option<&str> {
-        let rest = line.strip_prefix('[')?;
-        if self.lenient_headers {
-            rest.split(']').next().map(str::trim)
-        } else {
-            rest.strip_suffix(']')
+            _ => lines.push(Line { number, column, content: parse_line(line) }),
         }
     }
+    lines
+}
 
-    /// Splits `line` into a key and a value.
-    fn parse_entry(self, line: &str) -> Option<(String, String)> {
-        let (key, value) = line.split_once(['=', ':'])?;
-        let key = key.trim().to_lowercase();
-        let value_and_comment = self.inline_comment.and_then(|start| value.split_once(start));
-        let value = value_and_comment.map_or(value, |(value, _)| value);
-        Some((key, value.trim().to_owned()))
+fn parse_line(line: &str) -> Content<'_> {
+    if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.rsplit_once(']')) {
+        return Content::Header(name);
+    }
+    match line.split_once(['=', ':']) {
+        Some((key, value)) => Content::Entry(key.trim_end(), Some(value.trim_start().to_owned())),
+        None => Content::Entry(line, None),
     }
 }
 
@@ -67,33 +62,23 @@ mod tests {
     use super::*;
 
     const TEXT: &str =
-        "top=1\n[a]\n# x=1\n; y=2\n!z=3\nKey = v;w ; note\n  more\nHost: db\nbare\n[ b ] c\nk=2\n";
+        "top=1\n[a]\n# x=1\n ; y=2\nKey = v;w ; note\n\n  more\n\nHost: db\nbare\n[b] c\n";
 
-    fn flatten(sections: &[Section<'_>]) -> Vec<String> {
-        let mut lines = Vec::new();
-        for Section { name, entries } in sections {
-            let name = name.unwrap_or("-");
-            lines.extend(entries.iter().map(|(key, value)| format!("{name}.{key}={value}")));
-        }
-        lines
+    fn lines(inline_comment: Option<&str>) -> Vec<String> {
+        let describe = |Line { number, content, .. }| match content {
+            Content::Header(name) => format!("{number} [{name}]"),
+            Content::Entry(key, value) => {
+                format!("{number} {key}={}", value.as_deref().unwrap_or("-"))
+            }
+        };
+        parse(TEXT, inline_comment).into_iter().map(describe).collect()
     }
 
     #[test]
-    fn config_has_inline_comments_and_lenient_headers() {
-        let entries = flatten(&Dialect::CONFIG.parse(TEXT));
-        assert_eq!(entries, ["-.top=1", "a.!z=3", "a.key=v;w", "a.host=db", "b.k=2"]);
-    }
-
-    #[test]
-    fn local_facts_have_lowercase_keys_and_colons() {
-        let entries = flatten(&Dialect::LOCAL_FACTS.parse(TEXT));
-        assert_eq!(entries, ["-.top=1", "a.!z=3", "a.key=v;w ; note", "a.host=db", "a.k=2"]);
-    }
-
-    #[test]
-    fn empty_and_repeated_sections_are_kept() {
-        let sections = Dialect::LOCAL_FACTS.parse("[a]\n[b]\n[a]\n");
-        let names: Vec<_> = sections.iter().map(|section| section.name).collect();
-        assert_eq!(names, [None, Some("a"), Some("b"), Some("a")]);
+    fn lines_are_read_as_in_python() {
+        let expected =
+            ["1 top=1", "2 [a]", "5 Key=v;w\n\nmore", "9 Host=db", "10 bare=-", "11 [b]"];
+        assert_eq!(lines(Some(" ;")), expected);
+        assert_eq!(lines(None)[2], "5 Key=v;w ; note\n\nmore");
     }
 }

@@ -6,7 +6,8 @@
 //! This crate never connects to a host, reads a clock or generates random numbers.
 
 pub mod config;
-pub mod ini;
+mod fnmatch;
+mod ini;
 pub mod inventory;
 pub mod modules;
 pub mod pattern;

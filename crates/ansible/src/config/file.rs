@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::yaml::{self, SourceDiagnostic, SourcePosition};
 
-use crate::ini::Dialect;
+use crate::ini::{self, Content, Line};
 
 const FILE_NAME: &str = "ansible.cfg";
 
@@ -53,37 +53,28 @@ pub(super) fn read(path: &Path) -> Result<String, SourceDiagnostic> {
     let bytes = std::fs::read(path).map_err(|error| {
         SourcePosition::new(name.as_str(), 1, 1).finding(format!("cannot be read: {error}"))
     })?;
-    Ok(yaml::decode(&name, &bytes)?.into_owned())
+    let text = yaml::decode(&bytes).into_owned();
+    for FileEntry { section, key, value, position } in parse(&name, &text) {
+        yaml::require_decoded(&[section, key, value.unwrap_or_default()].concat(), &position)?;
+    }
+    Ok(text)
 }
 
-/// Returns the entries of `text`. It is parsed line by line, so that each entry has a position.
+/// Returns the entries of `text`, each with its position.
 pub(super) fn parse(name: &str, text: &str) -> Vec<FileEntry> {
-    let mut entries: Vec<FileEntry> = Vec::new();
-    let mut section = "";
-    // The column of the key whose value a line with more indentation continues.
-    let mut key_column = None;
-    for (number, line) in (1..).zip(text.lines()) {
-        let content = line.trim();
-        if content.is_empty() || content.starts_with(['#', ';']) {
-            continue;
+    let (mut entries, mut section) = (Vec::new(), "");
+    for Line { number, column, content } in ini::parse(text, Some(" ;")) {
+        match content {
+            Content::Header(header) => {
+                section = header.split(']').next().unwrap_or_default().trim();
+            }
+            Content::Entry(key, value) => entries.push(FileEntry {
+                section: section.to_owned(),
+                key: key.to_lowercase(),
+                value,
+                position: SourcePosition::new(name, number, column),
+            }),
         }
-        let column = line.chars().take_while(|letter| letter.is_whitespace()).count() + 1;
-        if key_column.is_some_and(|key_column| column > key_column)
-            && let Some(value) = entries.last_mut().and_then(|entry| entry.value.as_mut())
-        {
-            value.push('\n');
-            value.push_str(content.split_once(" ;").map_or(content, |(text, _)| text.trim_end()));
-            continue;
-        }
-        let Some(mut parsed) = Dialect::CONFIG.parse(content).pop() else { continue };
-        if let Some(header) = parsed.name {
-            (section, key_column) = (header, None);
-            continue;
-        }
-        let (key, value) = parsed.entries.pop().unzip();
-        let (key, position) = (key.unwrap_or_default(), SourcePosition::new(name, number, column));
-        entries.push(FileEntry { section: section.to_owned(), key, value, position });
-        key_column = Some(column);
     }
     entries
 }

@@ -73,6 +73,7 @@ pub(super) fn parse(
     }
     parser.finish();
     let root = Node { value: Value::Map(parser.groups), mark: SourcePosition::new(file, 1, 1) };
+    root.require_decoded().map_err(|diagnostic| vec![diagnostic])?;
     Ok(Document::from_root(root).with_spellings(parser.spellings))
 }
 

@@ -262,7 +262,7 @@ pub fn vars_text(
     bytes: &[u8],
     lookup_context: Option<&Arc<dyn LookupContext>>,
 ) -> Result<(String, bool), SourceDiagnostic> {
-    let text = yaml::decode(name, bytes)?;
+    let text = yaml::decode(bytes);
     let finding = |reason: String| SourcePosition::new(name, 1, 1).finding(reason);
     if let Some(plain) = sops::decrypt(name, &text).map_err(finding)? {
         lookup_context.inspect(|context| context.add_plaintext(&text, &plain));

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use k3sup_rs_core::yaml::did_you_mean;
-use regex::{Regex, RegexBuilder};
+use regex::Regex;
 
 use super::model::Inventory;
 
@@ -121,8 +121,11 @@ impl<'a> HostPatternMatcher<'a, '_> {
                 .ok_or_else(|| syntax_error("the subscript is out of range"));
         }
         if part.contains(['*', '?', '[']) {
-            let regex = glob_to_regex(part).ok_or_else(|| syntax_error("unclosed bracket"))?;
-            return self.match_names(part, |name| regex.is_match(name));
+            if part.rfind('[') > part.rfind(']') {
+                return Err(syntax_error("unclosed bracket"));
+            }
+            let glob = crate::fnmatch::compile(part);
+            return self.match_names(part, |name| glob.matches(name));
         }
         match self.groups.get(part) {
             Some(members) if part != "all" => Ok(members.iter().map(String::as_str).collect()),
@@ -222,28 +225,4 @@ fn apply_subscript<'a>(hosts: &[&'a str], subscript: Subscript) -> Option<Vec<&'
             Some(hosts.get(first..=last).unwrap_or_default().to_vec())
         }
     }
-}
-
-/// Converts a shell glob to a regular expression. Returns `None` if a bracket is unclosed.
-fn glob_to_regex(pattern: &str) -> Option<Regex> {
-    let mut regex = String::from("^");
-    let mut rest = pattern;
-    while let Some(c) = rest.chars().next() {
-        rest = rest.get(c.len_utf8()..)?;
-        match c {
-            '*' => regex.push_str(".*"),
-            '?' => regex.push('.'),
-            '[' => {
-                let (class, after) = rest.split_once(']')?;
-                let (negated, class) =
-                    class.strip_prefix('!').map_or(("", class), |class| ("^", class));
-                let escaped = class.replace('\\', "\\\\").replace('[', "\\[").replace('^', "\\^");
-                regex.extend(["[", negated, escaped.as_str(), "]"]);
-                rest = after;
-            }
-            other => regex.push_str(&regex::escape(other.encode_utf8(&mut [0; 4]))),
-        }
-    }
-    regex.push('$');
-    RegexBuilder::new(&regex).build().ok()
 }

@@ -74,7 +74,7 @@ pub fn prefetch(paths: &[PathBuf]) {
     let encrypted = paths.iter().filter_map(|path| {
         path.metadata().ok().filter(|it| it.is_file() && it.len() <= YAML_BYTES_MAX as u64)?;
         let name = path.display().to_string();
-        let text = yaml::decode(&name, &std::fs::read(path).ok()?).ok()?.into_owned();
+        let text = yaml::decode(&std::fs::read(path).ok()?).into_owned();
         file_type(&name, &text).map(|_| (name, text))
     });
     let encrypted: Vec<_> = encrypted.collect();

@@ -14,7 +14,7 @@ use chrono::{DateTime, FixedOffset, Utc};
 use k3sup_rs_cluster::protocol::{Facts, MachineFacts, Nic, NicAddress};
 use serde_json::{Map, Value as Json, json};
 
-use crate::ini::Dialect;
+use crate::ini::{self, Content};
 
 /// Converts `facts` to variables. Data from a host is untrusted: strings are sanitized and invalid
 /// addresses are dropped.
@@ -191,16 +191,22 @@ fn selinux(facts: &Facts) -> Json {
 /// Parses the local facts that the host's administrator provides: JSON, or INI as sections with
 /// options.
 pub(super) fn local_facts(files: &[(String, String)]) -> Map<String, Json> {
-    let value = |text: &str| {
-        serde_json::from_str(text).unwrap_or_else(|_| {
-            let sections = Dialect::LOCAL_FACTS.parse(text).into_iter();
-            let named_sections = sections.filter_map(|section| {
-                Some((section.name?.to_owned(), Json::from_iter(section.entries)))
-            });
-            Json::Object(named_sections.collect())
-        })
-    };
+    let value = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| ini_sections(text));
     files.iter().map(|(name, text)| (sanitize_word(name), value(text))).collect()
+}
+
+fn ini_sections(text: &str) -> Json {
+    let mut sections: Vec<(&str, Map<String, Json>)> = Vec::new();
+    for line in ini::parse(text, None) {
+        match (line.content, sections.last_mut()) {
+            (Content::Header(name), _) => sections.push((name, Map::new())),
+            (Content::Entry(key, Some(value)), Some((_, options))) => {
+                options.insert(key.to_lowercase(), value.into());
+            }
+            (Content::Entry(..), _) => {}
+        }
+    }
+    sections.into_iter().collect()
 }
 
 fn mount(mount: &k3sup_rs_cluster::protocol::Mount) -> Json {

@@ -24,7 +24,7 @@ mod scalar;
 mod tags;
 
 pub use dump::{YamlDumpOptions, dump, to_text};
-pub use encoding::decode;
+pub use encoding::{decode, require_decoded};
 pub use finding::{SourceDiagnostic, SourcePosition, did_you_mean, edit_distance, report};
 pub use node::{Entry, Node, UNSAFE_KEY, VAULT_KEY, Value};
 pub use parse::{DEPTH_MAX, Document, parse, parse_as_kubectl, parse_bytes, parse_partial};

@@ -60,10 +60,10 @@ impl Document {
     }
 }
 
-/// Parses `bytes`, the content of `file_name` (used only in findings). Invalid encodings are
-/// rejected.
+/// Parses `bytes`, the content of `file_name` (used only in findings). Only comments may
+/// have undecodable bytes.
 pub fn parse_bytes(file_name: &str, bytes: &[u8]) -> Result<Document, Vec<SourceDiagnostic>> {
-    parse(file_name, &decode(file_name, bytes).map_err(|diagnostic| vec![diagnostic])?)
+    parse(file_name, &decode(bytes))
 }
 
 /// Parses `text`, the content of `file_name` (used only in findings), as a single document.
@@ -155,6 +155,9 @@ fn build(
         }
     }
     let root = builder.root.unwrap_or(Node { value: Value::Null, mark: start.clone() });
+    if let Err(diagnostic) = root.require_decoded() {
+        return (None, vec![diagnostic]);
+    }
     (Some(Document { root, spellings: builder.spellings }), builder.diagnostics)
 }
 

@@ -8,8 +8,6 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::check_once;
 
-const BLOCK_BYTES: u64 = 512;
-
 /// Checks that `paths`, the value of `variable`, are complete image archives with distinct names.
 /// They may be compressed with gzip or zstd.
 pub fn check_image_archives(paths: &[PathBuf], variable: &str) -> Result<(), Failure> {
@@ -53,46 +51,27 @@ fn check_content(content: &mut dyn Read) -> io::Result<()> {
 
 /// Reads a tar archive to its end, and looks for the index of the Docker or the OCI format.
 fn check_tar(archive: &mut dyn Read) -> io::Result<()> {
-    let (mut header, mut has_index) = ([0; 512], false);
-    loop {
-        archive.read_exact(&mut header)?;
-        if header == [0; 512] {
-            break;
-        }
-        let size = entry_size(&header).ok_or_else(|| io::Error::other("invalid tar header"))?;
-        let name = header.split(|byte| *byte == 0).next().unwrap_or_default();
-        let name = name.trim_prefix(b"./");
-        has_index |= matches!(name, b"manifest.json" | b"index.json");
-        let padded = size.div_ceil(BLOCK_BYTES).saturating_mul(BLOCK_BYTES);
-        let mut entry = Read::take(&mut *archive, padded);
-        // The size of an entry of 8 GiB or more is in a preceding PAX header, which ends this check.
-        if header.get(156) == Some(&b'x') {
-            let mut records = Vec::new();
-            entry.read_to_end(&mut records)?;
-            if records.windows(6).any(|text| text == b" size=") {
-                return Ok(());
-            }
-        }
-        io::copy(&mut entry, &mut io::sink())?;
+    let invalid = |error: io::Error| match error.kind() {
+        io::ErrorKind::Other => io::Error::other("it is damaged, or not a tar archive"),
+        _ => error,
+    };
+    let mut has_index = false;
+    for entry in tar::Archive::new((&mut *archive).chain(Truncation)).entries()? {
+        let entry = entry.map_err(invalid)?;
+        has_index |=
+            matches!(entry.path_bytes().trim_prefix(b"./"), b"manifest.json" | b"index.json");
     }
     // The checksum of a compressed stream is at its end.
     io::copy(archive, &mut io::sink())?;
     if has_index { Ok(()) } else { Err(io::Error::other("it has no manifest.json or index.json")) }
 }
 
-/// Returns the size in a tar header, if the header's checksum is right.
-fn entry_size(header: &[u8]) -> Option<u64> {
-    let octal = |field: &[u8]| {
-        u64::from_str_radix(str::from_utf8(field).ok()?.trim_matches(['\0', ' ']), 8).ok()
-    };
-    let sum = |bytes: &[u8]| bytes.iter().copied().map(u64::from).sum::<u64>();
-    let checksum = header.get(148..156)?;
-    if octal(checksum)? != sum(header) - sum(checksum) + sum(&[b' '; 8]) {
-        return None;
-    }
-    match header.get(124..136)? {
-        [0x80, _, _, _, binary @ ..] => Some(u64::from_be_bytes(binary.try_into().ok()?)),
-        field => octal(field),
+/// Follows the content, so that an archive which ends between two entries is incomplete too.
+struct Truncation;
+
+impl Read for Truncation {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        Err(io::ErrorKind::UnexpectedEof.into())
     }
 }
 
@@ -115,8 +94,16 @@ mod tests {
     #[test]
     fn an_archive_may_be_compressed_but_not_truncated() {
         let plain = tar("-cf", "manifest.json");
+        // The first entry is the directory.
+        assert_eq!(problem(&plain[..512]).unwrap(), "it is incomplete");
+        let mut pax = tar::Builder::new(Vec::new());
+        pax.append_pax_extensions([("size", &b"9000"[..])]).unwrap();
+        let mut header = tar::Header::new_ustar();
+        header.set_size(0);
+        pax.append_data(&mut header, "index.json", &[b' '; 9000][..]).unwrap();
+        let pax = pax.into_inner().unwrap();
         let zstd = zstd::encode_all(plain.as_slice(), 0).unwrap();
-        for archive in [plain, zstd, tar("-czf", "index.json")] {
+        for archive in [plain, zstd, tar("-czf", "index.json"), pax] {
             assert_eq!(problem(&archive), None);
             assert_eq!(problem(&archive[..archive.len() / 2]).unwrap(), "it is incomplete");
         }
@@ -124,7 +111,7 @@ mod tests {
 
     #[test]
     fn other_files_are_refused() {
-        assert_eq!(problem(&[b'1'; 2000]).unwrap(), "invalid tar header");
+        assert_eq!(problem(&[b'1'; 2000]).unwrap(), "it is damaged, or not a tar archive");
         assert!(problem(&tar("-cf", "notes")).unwrap().contains("no manifest.json"));
         let twins = ["/a/app.tar".into(), "/b/app.tar".into()];
         assert!(check_image_archives(&twins, "images").unwrap_err().message.contains("same name"));

@@ -83,8 +83,7 @@ fn read(path: &Path) -> Result<(Option<Vec<u8>>, Json), Failure> {
         Err(error) => return Err(failure(ExitCode::Error, path, &error)),
     };
     let name = path.display().to_string();
-    let text = yaml::decode(&name, &bytes).map_err(|diagnostic| yaml::report(&[diagnostic]));
-    let document = text.and_then(|text| parse(&name, &text));
+    let document = parse(&name, &yaml::decode(&bytes));
     Ok((Some(bytes), document.map_err(|reason| Failure::new(ExitCode::BadInput, reason))?))
 }
 

@@ -24,13 +24,6 @@ pub(super) struct Committed {
     previous: Option<PreviousFiles>,
 }
 
-impl Committed {
-    /// Returns a node whose previous files are gone.
-    pub(super) fn for_good(index: usize) -> Self {
-        Self { index, previous: None }
-    }
-}
-
 /// Makes the new files of a verified node final, unless a later node of the play fails.
 pub(super) async fn commit_files(run: &mut Run<'_>, index: usize) -> Result<(), Failure> {
     run.lock.acquire(&run.context, &mut run.hosts).await?;

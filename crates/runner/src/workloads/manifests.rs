@@ -182,7 +182,7 @@ impl SourceReader<'_, '_> {
         let (engine, vars, is_url) =
             (&self.context.engine, self.vars, sources::is_url(&self.source.src));
         let name = if is_url { listed } else { path }.display().to_string();
-        let file = sources::read(vars, path)?;
+        let file = sources::read_yaml(vars, path)?;
         if sops::has_stray_value(&file.text) {
             return Err(format!("{name}: {}", sops::STRAY_VALUE));
         }
@@ -264,7 +264,7 @@ fn is_misnamed(vars: &Vars, path: &Path, name: &str) -> bool {
         .iter()
         .filter_map(|it| name.split_once(it))
         .any(|it| !it.1.starts_with(char::is_alphabetic));
-    !is_disabled && sources::read(vars, path).is_ok_and(has_objects)
+    !is_disabled && sources::read_yaml(vars, path).is_ok_and(has_objects)
 }
 
 fn parse_rendered(name: &str, text: &RenderedText) -> Result<Vec<Manifest>, String> {

@@ -66,6 +66,16 @@ pub(super) fn has_template_suffix(path: &Path) -> bool {
 
 /// Returns the text of a file in UTF-8 or UTF-16, decrypted if `ansible-vault` or SOPS encrypted it.
 pub(super) fn read(vars: &Vars, path: &Path) -> Result<RenderedText, String> {
+    let file = read_yaml(vars, path)?;
+    for (number, line) in (1..).zip(file.text.lines()) {
+        let position = yaml::SourcePosition::new(path.display().to_string(), number, 1);
+        yaml::require_decoded(line, &position).map_err(|error| yaml::report(&[error]))?;
+    }
+    Ok(file)
+}
+
+/// Like [`read`], for a text whose parser refuses undecodable bytes outside its comments.
+pub(super) fn read_yaml(vars: &Vars, path: &Path) -> Result<RenderedText, String> {
     let name = path.display().to_string();
     if path.is_symlink() && !path.exists() {
         return Err(format!("{name} is a broken symbolic link"));
@@ -83,12 +93,7 @@ pub(super) fn read(vars: &Vars, path: &Path) -> Result<RenderedText, String> {
             control_node.and_then(|node| node.open_vault_bytes(&String::from_utf8_lossy(&bytes)));
         bytes = plain.map_err(|error| format!("cannot decrypt {name}: {error}"))?;
     }
-    let text = if matches!(bytes.as_slice(), [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
-        yaml::decode(&name, &bytes).map_err(|error| error.to_string())?.into_owned()
-    } else {
-        String::from_utf8(bytes)
-            .map_err(|_| format!("{name} is not UTF-8 text: save it as UTF-8"))?
-    };
+    let text = yaml::decode(&bytes).into_owned();
     let plain = open_sops(path, &text)?;
     Ok(RenderedText { secret: secret || plain.is_some(), text: plain.unwrap_or(text) })
 }

@@ -10,11 +10,11 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::edit::file_read;
-use super::glob::glob_to_regex;
 use super::mode::Mode;
 use super::paths::{EXECUTE, READ, file_name, join, observe_path, trim_trailing_slashes};
 use super::stat::stat_fields;
 use super::walk::{DEPTH_MAX, Walk, WalkEntry, depth_of};
+use crate::fnmatch;
 use crate::modules::coerce::CoercingDeserializer;
 use crate::modules::host_commands::query_command;
 use crate::modules::types::{
@@ -152,8 +152,8 @@ struct Search<'a> {
 
 /// The criteria that a file must match.
 struct FindCriteria {
-    patterns: Vec<Pattern>,
-    excludes: Vec<Pattern>,
+    patterns: Vec<NamePattern>,
+    excludes: Vec<NamePattern>,
     contains: Option<Pattern>,
     age: Option<i64>,
     size: Option<i64>,
@@ -292,12 +292,30 @@ fn contains(args: &Args, pattern: &Pattern, path: &str, bytes: &[u8]) -> Result<
     Ok(false)
 }
 
+enum NamePattern {
+    Glob(glob::Pattern),
+    Regex(Pattern),
+}
+
+impl NamePattern {
+    fn matches(&self, name: &str) -> Result<bool, PlanError> {
+        match self {
+            Self::Glob(glob) => Ok(glob.matches(name)),
+            Self::Regex(regex) => regex.matches(name).map_err(PlanError::Failed),
+        }
+    }
+}
+
 impl FindCriteria {
     fn new(host_state: &HostState, args: &Args) -> Result<Self, PlanError> {
         let compile =
             |text: &str| Pattern::new(text, RegexFlags::default()).map_err(PlanError::Failed);
         let name_pattern = |text: &String| {
-            compile(&if args.use_regex { format!("^(?:{text})") } else { glob_to_regex(text) })
+            if args.use_regex {
+                compile(&format!("^(?:{text})")).map(NamePattern::Regex)
+            } else {
+                Ok(NamePattern::Glob(fnmatch::compile(text)))
+            }
         };
         let age = |age| parse_with_unit(age, "smhdw", &[1, 60, 3600, 86_400, 604_800]);
         let size = |size| parse_with_unit(size, "bkmgt", &[1, 1 << 10, 1 << 20, 1 << 30, 1 << 40]);
@@ -329,9 +347,9 @@ impl FindCriteria {
         if !is_kind || (name.starts_with('.') && !args.hidden) {
             return Ok(false);
         }
-        let matches_any = |patterns: &[Pattern]| -> Result<bool, PlanError> {
+        let matches_any = |patterns: &[NamePattern]| -> Result<bool, PlanError> {
             for pattern in patterns {
-                if pattern.matches(name).map_err(PlanError::Failed)? {
+                if pattern.matches(name)? {
                     return Ok(true);
                 }
             }

@@ -9,7 +9,6 @@ pub(crate) mod fetch;
 pub(crate) mod file;
 pub(crate) mod file_times;
 pub(crate) mod find;
-pub(crate) mod glob;
 pub(crate) mod ini_file;
 pub(crate) mod lineinfile;
 pub(crate) mod links;

@@ -1,6 +1,5 @@
 //! The `--exclude` and `--include` rules of rsync(1).
 
-use super::glob::glob_body;
 use crate::modules::types::PlanError;
 use crate::pattern::{Pattern, RegexFlags};
 
@@ -61,8 +60,39 @@ fn to_regex(pattern: &str) -> String {
         pattern.strip_prefix('/').map_or(("(?:^|/)", pattern), |rest| ("^", rest));
     let (pattern, end) =
         pattern.strip_suffix("/***").map_or((pattern, ""), |rest| (rest, "(?:/.*)?"));
-    let parts: Vec<String> = pattern.split("**").map(|part| glob_body(part, "[^/]")).collect();
+    let parts: Vec<String> = pattern.split("**").map(glob_body).collect();
     format!("(?s){start}{}{end}\\Z", parts.join(".*"))
+}
+
+/// Converts a shell glob to a regular expression without anchors, in which no wildcard matches a slash.
+fn glob_body(glob: &str) -> String {
+    let mut out = String::new();
+    let mut rest = glob.chars();
+    while let Some(ch) = rest.next() {
+        match ch {
+            '*' => out.push_str("[^/]*"),
+            '?' => out.push_str("[^/]"),
+            '[' => {
+                let after = rest.as_str();
+                let first = after.trim_prefix('!');
+                // The first character of a set may be a literal closing bracket.
+                let end = first.char_indices().skip(1).find(|(_, c)| *c == ']');
+                let Some((end, _)) = end else {
+                    out.push_str("\\[");
+                    continue;
+                };
+                let negated = first.len() != after.len();
+                let set = first.get(..end).unwrap_or_default().replace('\\', "\\\\");
+                out.push_str(if negated { "[^" } else { "[" });
+                out.push_str(&set);
+                out.push(']');
+                rest = first.get(end + 1..).unwrap_or_default().chars();
+            }
+            ch if ch.is_alphanumeric() || ch == '_' => out.push(ch),
+            ch => out.extend(['\\', ch]),
+        }
+    }
+    out
 }
 
 #[cfg(test)]

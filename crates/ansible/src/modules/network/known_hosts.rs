@@ -7,17 +7,16 @@ use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 use sha1::{Digest as _, Sha1};
+use wildmatch::WildMatch;
 
 use crate::modules::args::{State, text};
 use crate::modules::diff::{Diff, DiffSide};
 use crate::modules::files::edit::{EditArgs, EditableFile, ensure_final_newline, file_read, lines};
-use crate::modules::files::glob::glob_to_regex;
 use crate::modules::files::paths::observe_path;
 use crate::modules::files::results::{conclude_path, diff_field};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
 };
-use crate::pattern::{Pattern, RegexFlags};
 
 const DEFAULT_PATH: &str = "~/.ssh/known_hosts";
 
@@ -71,12 +70,7 @@ impl<'a> KnownHostsEntry<'a> {
 
     /// Returns whether the entry applies to `host`, by its name or by a wildcard.
     fn covers_host(&self, host: &str) -> bool {
-        let matches = |name: &str| {
-            // Brackets enclose a name that has a port.
-            let glob = name.to_lowercase().replace('[', "[[]");
-            Pattern::new(&glob_to_regex(&glob), RegexFlags::default())
-                .is_ok_and(|pattern| pattern.matches(host) == Ok(true))
-        };
+        let matches = |name: &str| WildMatch::new(&name.to_lowercase()).matches(host);
         self.matches_host(host)
             || self.names.split(',').filter(|name| name.contains(['*', '?'])).any(matches)
     }

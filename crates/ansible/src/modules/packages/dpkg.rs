@@ -1,6 +1,7 @@
 //! Queries the dpkg database.
 
 use k3sup_rs_cluster::protocol::Read;
+use wildmatch::WildMatch;
 
 use crate::modules::host_commands::{query_command, text};
 use crate::modules::types::{HostState, PlanError};
@@ -20,21 +21,10 @@ impl DpkgPackage {
         let (name, version) = wanted.split_once('=').unwrap_or((wanted, "*"));
         let (name, architecture) = name.split_once(':').map_or((name, None), |(a, b)| (a, Some(b)));
         self.status == status
-            && wildcard_matches(name, &self.name)
+            && WildMatch::new(name).matches(&self.name)
             && architecture.is_none_or(|wanted| wanted == self.architecture)
-            && wildcard_matches(version, &self.version)
+            && WildMatch::new(version).matches(&self.version)
     }
-}
-
-/// Returns whether `text` matches `pattern`, in which `*` matches any string.
-fn wildcard_matches(pattern: &str, text: &str) -> bool {
-    let Some((head, tail)) = pattern.split_once('*') else { return pattern == text };
-    let Some(rest) = text.strip_prefix(head) else { return false };
-    if tail.is_empty() {
-        return true;
-    }
-    rest.char_indices()
-        .any(|(index, _)| rest.get(index..).is_some_and(|rest| wildcard_matches(tail, rest)))
 }
 
 /// Returns the read that lists the entries for `names`.

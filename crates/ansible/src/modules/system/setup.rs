@@ -4,13 +4,12 @@ use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
+use crate::fnmatch;
 use crate::modules::facts::{facts, local_facts, subsets};
-use crate::modules::files::glob::glob_to_regex;
 use crate::modules::host_commands::query_command;
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
-use crate::pattern::{Pattern, RegexFlags};
 
 /// The directory of the local facts that are always gathered.
 const FACT_PATH_DEFAULT: &str = "/etc/ansible/facts.d";
@@ -54,15 +53,11 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         facts.insert("ansible_local".to_owned(), local.into());
     }
     subsets::select(&mut facts, &args.gather_subset).map_err(PlanError::Failed)?;
-    let mut patterns = Vec::new();
-    for filter in args.filter.iter().filter(|filter| !filter.is_empty()) {
-        let pattern = Pattern::new(&glob_to_regex(filter), RegexFlags::default());
-        patterns.push(pattern.map_err(PlanError::Failed)?);
-    }
+    let filters = args.filter.iter().filter(|filter| !filter.is_empty());
+    let patterns: Vec<_> = filters.map(|filter| fnmatch::compile(filter)).collect();
     if !patterns.is_empty() {
         // A filter matches names with or without the `ansible_` prefix.
-        let matches_filter =
-            |name: &str| patterns.iter().any(|pattern| pattern.matches(name) == Ok(true));
+        let matches_filter = |name: &str| patterns.iter().any(|pattern| pattern.matches(name));
         facts.retain(|name, _| {
             matches_filter(name) || name.strip_prefix("ansible_").is_some_and(matches_filter)
         });

@@ -1,9 +1,11 @@
 //! The `wordwrap` filter.
 
-use std::collections::VecDeque;
-
 use minijinja::value::Value;
 use minijinja::{Environment, Error};
+use textwrap::core::Word;
+use textwrap::word_splitters::split_words;
+use textwrap::wrap_algorithms::wrap_first_fit;
+use textwrap::{WordSeparator, WordSplitter};
 
 use super::{FilterArgs, add_filter, invalid, join_texts, split_lines, string_of};
 use crate::template::limits;
@@ -24,8 +26,7 @@ fn wordwrap(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     }
     let mut lines = Vec::new();
     for paragraph in split_lines(string_of(value)?, false) {
-        let letters = limits::collect(paragraph.chars())?;
-        let mut wrapped = wrap(&letters, width, break_words, at_hyphens);
+        let mut wrapped = wrap(paragraph, width, break_words, at_hyphens)?;
         wrapped.resize(wrapped.len().max(1), String::new());
         lines.extend(wrapped.into_iter().map(Value::from));
         limits::check_items(lines.len())?;
@@ -33,67 +34,43 @@ fn wordwrap(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     join_texts(&newline, &lines).map(Value::from)
 }
 
-fn is_blank(chunk: &[char]) -> bool {
-    chunk.iter().all(char::is_ascii_whitespace)
+/// Returns the offsets after the hyphens of `word` at which Python breaks it. It needs two letters on
+/// each side, so `-v` and `e-mail` stay whole.
+fn hyphen_breaks(word: &str) -> Vec<usize> {
+    let has_two_letters = |side: &mut dyn Iterator<Item = char>| {
+        let side: Vec<char> = side.take(3).collect();
+        matches!(side[..], [a, b, ..] | [a, '-', b] if a.is_alphabetic() && b.is_alphabetic())
+    };
+    let hyphens = word.match_indices('-').map(|(offset, _)| word.split_at(offset + 1));
+    let breaks = hyphens.filter(|(before, after)| {
+        has_two_letters(&mut before.chars().rev().skip(1)) && has_two_letters(&mut after.chars())
+    });
+    breaks.map(|(before, _)| before.len()).collect()
 }
 
-/// Splits `letters` into runs of whitespace and words, and optionally words after their hyphens.
-fn chunks(letters: &[char], at_hyphens: bool) -> VecDeque<&[char]> {
-    let mut chunks = VecDeque::new();
-    for run in letters.chunk_by(|a, b| a.is_ascii_whitespace() == b.is_ascii_whitespace()) {
-        // A hyphen is a break only with two letters on each side, so `-v` and `e-mail` stay whole.
-        let has_two_letters = |side: &mut dyn Iterator<Item = &char>| {
-            let side: Vec<&char> = side.take(3).collect();
-            matches!(side[..], [a, b, ..] | [a, &'-', b] if a.is_alphabetic() && b.is_alphabetic())
-        };
-        let mut start = 0;
-        for index in (0..run.len()).filter(|index| at_hyphens && run.get(*index) == Some(&'-')) {
-            let (before, after) = run.split_at(index);
-            if has_two_letters(&mut before.iter().rev())
-                && has_two_letters(&mut after.iter().skip(1))
-            {
-                chunks.extend(run.get(start..=index));
-                start = index + 1;
-            }
-        }
-        chunks.extend(run.get(start..));
-    }
-    chunks
-}
-
-/// Fills lines greedily, like Python's `textwrap`.
-fn wrap(letters: &[char], width: usize, break_words: bool, at_hyphens: bool) -> Vec<String> {
-    let mut chunks = chunks(letters, at_hyphens);
-    let mut lines = Vec::new();
-    while let Some(first) = chunks.front() {
-        if !lines.is_empty() && is_blank(first) {
-            chunks.pop_front();
-        }
-        let (mut line, mut space) = (Vec::new(), width);
-        while let Some(chunk) = chunks.pop_front() {
-            if chunk.len() <= space {
-                space -= chunk.len();
-                line.push(chunk);
-                continue;
-            }
-            if chunk.len() > width && break_words {
-                let hyphen = chunk.iter().take(space).rposition(|letter| *letter == '-');
-                let hyphen =
-                    hyphen.filter(|at| at_hyphens && chunk.iter().take(*at).any(|c| *c != '-'));
-                let (head, tail) = chunk.split_at(hyphen.map_or(space, |at| at + 1));
-                line.push(head);
-                chunks.push_front(tail);
-            } else if line.is_empty() {
-                line.push(chunk);
-            } else {
-                chunks.push_front(chunk);
-            }
-            break;
-        }
-        line.pop_if(|last| is_blank(last));
-        if !line.is_empty() {
-            lines.push(line.concat().into_iter().collect());
-        }
-    }
-    lines
+/// Fills lines like Python's `textwrap`, in which a word that is too long starts on the current line.
+fn wrap(
+    text: &str,
+    width: usize,
+    break_words: bool,
+    at_hyphens: bool,
+) -> Result<Vec<String>, Error> {
+    let splitter =
+        if at_hyphens { WordSplitter::Custom(hyphen_breaks) } else { WordSplitter::NoHyphenation };
+    let words = split_words(WordSeparator::AsciiSpace.find_words(text), &splitter);
+    let words = limits::collect(words.flat_map(|word| {
+        let is_broken = break_words && word.chars().count() > width;
+        if is_broken { word.break_apart(1).collect() } else { vec![word] }
+    }))?;
+    // Python counts characters, not columns.
+    let words: Vec<_> =
+        words.into_iter().map(|word| Word { width: word.chars().count(), ..word }).collect();
+    let join =
+        |line: &[Word<'_>]| line.iter().flat_map(|it| [it.word, it.whitespace]).collect::<String>();
+    let width = u32::try_from(width).unwrap_or(u32::MAX);
+    let lines = wrap_first_fit(&words, &[width.into()]).into_iter().map(join);
+    Ok(lines
+        .map(|line| line.trim_end_matches(' ').to_owned())
+        .filter(|line| !line.is_empty())
+        .collect())
 }

@@ -1,11 +1,11 @@
-//! The `ini` lookup. It reads a file as strictly as Python's `configparser` does, unlike
-//! [`crate::ini`], which skips what it does not understand.
+//! The `ini` lookup. It reads a file as strictly as Python's `configparser` does.
 
 use minijinja::Error;
 use minijinja::value::Value;
 
 use super::files::find_and_decode;
 use super::{LookupCall, LookupOptions, flatten_once};
+use crate::ini::{self, Content};
 use crate::pattern::{Pattern, RegexFlags};
 use crate::template::filters::invalid;
 use crate::template::limits;
@@ -113,7 +113,7 @@ impl IniSection {
     }
 
     fn value_of(&self, entry: &Entry) -> Result<Option<String>, Error> {
-        let Some(value) = entry.value.as_deref().map(str::trim_end) else { return Ok(None) };
+        let Some(value) = entry.value.as_deref() else { return Ok(None) };
         if !self.interpolates {
             return Ok(Some(value.to_owned()));
         }
@@ -149,7 +149,7 @@ impl IniSection {
                 .find(name)
                 .and_then(|entry| entry.value.as_deref())
                 .ok_or_else(bad_reference)?;
-            self.interpolate(out, key, value.trim_end(), depth - 1)?;
+            self.interpolate(out, key, value, depth - 1)?;
             text = rest;
         }
         limits::append(out, &[text])
@@ -167,50 +167,36 @@ struct Parser<'a> {
 impl<'a> Parser<'a> {
     /// Parses `text`. An error has a line number, and never quotes a value.
     fn parse(mut self, text: &'a str) -> Result<Self, (usize, String)> {
-        // The indentation of the entry that a line with more indentation would continue.
-        let mut entry_indent = None;
-        for (number, raw) in (1..).zip(text.lines()) {
-            let (line, indent) = (raw.trim(), raw.len() - raw.trim_start().len());
-            if line.starts_with(['#', ';']) {
-                continue;
-            }
-            let continues = entry_indent.is_some_and(|outer| line.is_empty() || indent > outer);
-            match self.entries.last_mut().and_then(|entry| entry.value.as_mut()) {
-                Some(value) if continues => value.extend(["\n", line]),
-                _ if line.is_empty() => {}
-                _ => {
-                    let is_entry = self.parse_line(line).map_err(|reason| (number, reason))?;
-                    entry_indent = is_entry.then_some(indent);
-                }
-            }
+        for line in ini::parse(text, None) {
+            self.add(line.content).map_err(|reason| (line.number, reason))?;
         }
         Ok(self)
     }
 
-    /// Adds a header or an entry, and returns whether it is an entry.
-    fn parse_line(&mut self, line: &'a str) -> Result<bool, String> {
-        if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.rsplit_once(']')) {
-            if name != DEFAULT_SECTION && self.sections.contains(&name) {
+    fn add(&mut self, content: Content<'a>) -> Result<(), String> {
+        let (key, value) = match content {
+            Content::Header(name) if name != DEFAULT_SECTION && self.sections.contains(&name) => {
                 return Err(format!("duplicate section `{name}`"));
             }
-            self.sections.push(name);
-            return Ok(false);
-        }
+            Content::Header(name) => {
+                self.sections.push(name);
+                return Ok(());
+            }
+            Content::Entry(key, value) => (key, value),
+        };
         let section = *self
             .sections
             .last()
             .ok_or("the file has no section header; pass `type=properties`")?;
-        let (key, value) = match line.split_once(['=', ':']) {
-            Some((key, value)) => (key.trim_end(), Some(value.trim_start().to_owned())),
-            None if self.bare_keys => (line, None),
-            None => return Err("the line has no `=`; pass `allow_no_value=true`".to_owned()),
-        };
+        if value.is_none() && !self.bare_keys {
+            return Err("the line has no `=`; pass `allow_no_value=true`".to_owned());
+        }
         let key = if self.case_sensitive { key.to_owned() } else { key.to_lowercase() };
         if self.entries.iter().any(|entry| entry.key == key && entry.section == section) {
             return Err(format!("Duplicate option in the section: `{key}`"));
         }
         self.entries.push(Entry { section: section.to_owned(), key, value });
-        Ok(true)
+        Ok(())
     }
 }
 
