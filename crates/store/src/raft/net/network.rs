@@ -26,7 +26,7 @@ use super::super::snapshot::SnapshotFile;
 use super::super::types::{LogId, MemberNode, TypeConfig, Vote};
 use super::link::{CallError, CallResult, Link};
 use super::links::Links;
-use super::server::SnapshotHead;
+use super::messages::{self, AppendResponse, SnapshotHead, TransferRequest, TransferResponse};
 use super::traffic::{SnapshotTransfer, TrafficDirection};
 use super::wire::{self, Lane, PeerFrameKind, WireError};
 use crate::store::types::MemberId;
@@ -89,6 +89,16 @@ impl Peer {
         wire::decode_body(&body).map_err(|error| malformed_frame_error(&error))
     }
 
+    async fn request_vote(
+        &self,
+        kind: PeerFrameKind,
+        request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        let response: messages::VoteResponse =
+            self.request(kind, &messages::VoteRequest::from(request)).await?;
+        Ok(response.into())
+    }
+
     async fn send_snapshot(
         &self,
         vote: Vote,
@@ -140,7 +150,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let id = link.next_id();
         let frame = wire::append_frame(id, &rpc).map_err(|error| malformed_frame_error(&error))?;
         let body = link.call(id, frame).await.map_err(|error| to_rpc_error(&error))?;
-        wire::decode_body(&body).map_err(|error| malformed_frame_error(&error))
+        let response: AppendResponse =
+            wire::decode_body(&body).map_err(|error| malformed_frame_error(&error))?;
+        Ok(response.into())
     }
 
     /// Keeps up to [`APPEND_WINDOW`] requests in flight. Frames are sent and responses are yielded
@@ -166,9 +178,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 let body = await_response(queued.map_err(|error| malformed_frame_error(&error))?)
                     .await
                     .map_err(|error| to_rpc_error(&error))?;
-                let response: AppendEntriesResponse<TypeConfig> =
+                let response: AppendResponse =
                     wire::decode_body(&body).map_err(|error| malformed_frame_error(&error))?;
-                stream_result(response, previous, last)
+                stream_result(response.into(), previous, last)
             }
         });
         let responses: BoxStream<'s, _> = Box::pin(responses.buffered(APPEND_WINDOW));
@@ -180,7 +192,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.request(PeerFrameKind::Vote, &rpc).await
+        self.request_vote(PeerFrameKind::Vote, rpc).await
     }
 
     async fn pre_vote(
@@ -188,7 +200,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.request(PeerFrameKind::PreVote, &rpc).await
+        self.request_vote(PeerFrameKind::PreVote, rpc).await
     }
 
     async fn full_snapshot(
@@ -220,7 +232,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        self.request(PeerFrameKind::Transfer, &request).await
+        let response: TransferResponse =
+            self.request(PeerFrameKind::Transfer, &TransferRequest::from(request)).await?;
+        Ok(response.map_err(Into::into))
     }
 }
 

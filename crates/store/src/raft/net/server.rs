@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
-use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
@@ -22,8 +21,10 @@ use tokio_util::either::Either;
 
 use super::super::shared::RaftShared;
 use super::super::snapshot::IncomingSnapshot;
-use super::super::types::{SnapshotMeta, Vote};
 use super::identity::PeerContext;
+use super::messages::{
+    AppendResponse, SnapshotHead, TransferRequest, TransferResponse, VoteRequest, VoteResponse,
+};
 use super::network::reply_frame;
 use super::outbox::Outbox;
 use super::traffic::{SnapshotTransfer, TrafficDirection};
@@ -39,14 +40,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 const HANDSHAKES_MAX: usize = 64;
 /// The maximum number of concurrent requests per connection.
 const IN_FLIGHT_MAX: usize = 4096;
-
-/// The header that starts a snapshot transfer.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct SnapshotHead {
-    pub(crate) vote: Vote,
-    pub(crate) meta: SnapshotMeta,
-    pub(crate) length: u64,
-}
 
 type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 type Frames = FramedRead<ReadHalf<Stream>, tokio_util::codec::LengthDelimitedCodec>;
@@ -280,14 +273,20 @@ async fn try_handle_request(
         PeerFrameKind::Append => {
             let request = wire::read_append(body)?;
             shared.contact.record(request.vote.leader_id.term, Instant::now());
-            reply_frame(id, &raft.append_entries(request).await?)?
+            reply_frame(id, &AppendResponse::from(raft.append_entries(request).await?))?
         }
-        PeerFrameKind::Vote => reply_frame(id, &raft.vote(wire::decode_body(&body)?).await?)?,
-        PeerFrameKind::PreVote => {
-            reply_frame(id, &raft.pre_vote(wire::decode_body(&body)?).await?)?
+        PeerFrameKind::Vote | PeerFrameKind::PreVote => {
+            let request = wire::decode_body::<VoteRequest>(&body)?.into();
+            let response = match kind {
+                PeerFrameKind::Vote => raft.vote(request).await?,
+                _ => raft.pre_vote(request).await?,
+            };
+            reply_frame(id, &VoteResponse::from(response))?
         }
         PeerFrameKind::Transfer => {
-            reply_frame(id, &raft.handle_transfer_leader(wire::decode_body(&body)?).await?)?
+            let request = wire::decode_body::<TransferRequest>(&body)?.into();
+            let response = raft.handle_transfer_leader(request).await?;
+            reply_frame::<TransferResponse>(id, &response.map_err(Into::into))?
         }
         PeerFrameKind::Propose => reply_frame(id, &shared.serve_propose(body).await)?,
         PeerFrameKind::Call => {

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use tokio_util::codec::LengthDelimitedCodec;
 
 use super::super::entry;
-use super::super::types::{LogId, TypeConfig, Vote};
+use super::super::types::TypeConfig;
+use super::messages::AppendHead;
 use crate::store::types::{ClusterId, MemberId, MemberRecord};
 
 /// The protocol version. It changes when frames become incompatible between releases.
@@ -141,16 +142,6 @@ pub(crate) enum HandshakeRefusal {
              snapshot or reset"
     )]
     Superseded(ClusterId),
-}
-
-/// The part of an append request before its entries.
-#[derive(Serialize, Deserialize)]
-struct AppendHead {
-    vote: Vote,
-    prev: Option<LogId>,
-    commit: Option<LogId>,
-    first: u64,
-    count: u32,
 }
 
 /// A received frame.
