@@ -132,7 +132,7 @@ impl RaftOptions {
             // A member whose disk was rolled back has lost entries that it had acknowledged. A
             // leader that did not send them again would keep counting them, until the next election.
             allow_log_reversion: Some(true),
-            backoff: "20ms 40ms 80ms ..500ms".to_owned(),
+            backoff: Some("20ms 40ms 80ms ..500ms".to_owned()),
             ..Config::default()
         }
         .validate()

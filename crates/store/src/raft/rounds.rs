@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use openraft::errors::ClientWriteError;
-use openraft::raft::WriteResult;
+use openraft::raft::{WriteOption, WriteResult};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -52,7 +52,10 @@ impl RaftShared {
     /// Submits one round. A proposer whose channel is dropped here gets a "server stopped" error.
     async fn write(&self, round: Vec<PendingProposal>) {
         let (proposals, senders): (Vec<_>, Vec<_>) = round.into_iter().unzip();
-        let Ok(mut results) = self.raft.client_write_many(proposals).await else { return };
+        let Ok(mut results) = self.raft.client_write_many(proposals, WriteOption::default()).await
+        else {
+            return;
+        };
         for sender in senders {
             let Some(Ok(result)) = results.next().await else { return };
             // The proposer may have been cancelled.

@@ -110,7 +110,7 @@ pub fn membership_summary(membership: Option<&Bytes>) -> io::Result<MembershipSu
     let membership = metadata.membership.membership();
     Ok(MembershipSummary {
         voters: membership.voter_ids().collect(),
-        learners: membership.learner_ids().collect(),
+        learners: membership.non_write_voter_ids().collect(),
         removed: metadata.removed.into_iter().collect(),
     })
 }

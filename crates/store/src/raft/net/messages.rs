@@ -71,38 +71,52 @@ pub(crate) struct SnapshotHead {
     pub(crate) length: u64,
 }
 
-impl From<raft::AppendEntriesResponse<TypeConfig>> for AppendResponse {
-    fn from(response: raft::AppendEntriesResponse<TypeConfig>) -> Self {
-        match response {
-            raft::AppendEntriesResponse::Success => Self::Success,
-            raft::AppendEntriesResponse::PartialSuccess(last) => Self::PartialSuccess(last),
-            raft::AppendEntriesResponse::Conflict => Self::Conflict,
-            raft::AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote),
-        }
-    }
+/// Returns the ID of the last entry that a follower has once it has accepted all of `request`.
+pub(crate) fn last_log_id(request: &raft::AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
+    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
-impl From<AppendResponse> for raft::AppendEntriesResponse<TypeConfig> {
-    fn from(response: AppendResponse) -> Self {
-        match response {
-            AppendResponse::Success => Self::Success,
-            AppendResponse::PartialSuccess(last) => Self::PartialSuccess(last),
-            AppendResponse::Conflict => Self::Conflict,
-            AppendResponse::HigherVote(vote) => Self::HigherVote(vote),
+impl AppendResponse {
+    /// `last` is the [`last_log_id`] of the request.
+    pub(crate) fn new(result: raft::AppendResult<TypeConfig>, last: Option<LogId>) -> Self {
+        match result {
+            Ok(matched) if matched == last => Self::Success,
+            Ok(matched) => Self::PartialSuccess(matched),
+            Err(raft::AppendError::Conflict { .. }) => Self::Conflict,
+            Err(raft::AppendError::HigherVote(vote)) => Self::HigherVote(vote),
         }
+    }
+
+    /// Returns `None` for a conflict before the first entry of the log, which cannot happen.
+    pub(crate) fn into_result(
+        self,
+        previous: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Option<raft::AppendResult<TypeConfig>> {
+        Some(match self {
+            Self::Success => Ok(last),
+            Self::PartialSuccess(matched) => Ok(matched),
+            Self::Conflict => Err(raft::AppendError::Conflict { log_id: previous?, hint: None }),
+            Self::HigherVote(vote) => Err(raft::AppendError::HigherVote(vote)),
+        })
     }
 }
 
 impl From<raft::VoteRequest<TypeConfig>> for VoteRequest {
     fn from(request: raft::VoteRequest<TypeConfig>) -> Self {
-        let raft::VoteRequest { vote, last_log_id, leadership_transfer } = request;
-        Self { vote, last_log_id, is_transfer: leadership_transfer }
+        let raft::VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
+        Self { vote, last_log_id, is_transfer: leadership_transfer_from.is_some() }
     }
 }
 
-impl From<VoteRequest> for raft::VoteRequest<TypeConfig> {
-    fn from(VoteRequest { vote, last_log_id, is_transfer }: VoteRequest) -> Self {
-        Self { vote, last_log_id, leadership_transfer: is_transfer }
+impl VoteRequest {
+    /// `own` is the vote of the receiver. The message does not name the leader that hands over, but
+    /// its successor campaigns in the next term, and a term has one leader.
+    pub(crate) fn received_by(self, own: Vote) -> raft::VoteRequest<TypeConfig> {
+        let Self { vote, last_log_id, is_transfer } = self;
+        let is_successor = own.leader_id.term.checked_add(1) == Some(vote.leader_id.term);
+        let leadership_transfer_from = (is_transfer && is_successor).then_some(own);
+        raft::VoteRequest { vote, last_log_id, leadership_transfer_from }
     }
 }
 
@@ -171,6 +185,18 @@ mod tests {
         let bytes = hex::decode(line.unwrap()).unwrap();
         assert_eq!(postcard::to_vec(value).unwrap(), bytes);
         assert_eq!(&postcard::from_bytes_exact::<T>(&bytes).unwrap(), value);
+    }
+
+    #[test]
+    fn a_transfer_ends_only_the_lease_of_the_leader_before() {
+        let own = Vote::new_committed(7, 0x5678);
+        let ended = |term, is_transfer| {
+            let request =
+                VoteRequest { vote: Vote::new(term, 0x1234), last_log_id: None, is_transfer };
+            request.received_by(own).leadership_transfer_from
+        };
+        assert_eq!(ended(8, true), Some(own));
+        assert_eq!([ended(8, false), ended(7, true), ended(9, true)], [None; 3]);
     }
 
     #[test]

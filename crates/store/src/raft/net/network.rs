@@ -15,15 +15,15 @@ use openraft::StorageError;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
 use super::super::snapshot::SnapshotFile;
-use super::super::types::{LogId, MemberNode, TypeConfig, Vote};
+use super::super::types::{MemberNode, TypeConfig, Vote};
 use super::link::{CallError, CallResult, Link};
 use super::links::Links;
 use super::messages::{self, AppendResponse, SnapshotHead, TransferRequest, TransferResponse};
@@ -145,14 +145,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        let link = self.link(self.append_lane);
-        let id = link.next_id();
-        let frame = wire::append_frame(id, &rpc).map_err(|error| malformed_frame_error(&error))?;
-        let body = link.call(id, frame).await.map_err(|error| to_rpc_error(&error))?;
-        let response: AppendResponse =
-            wire::decode_body(&body).map_err(|error| malformed_frame_error(&error))?;
-        Ok(response.into())
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
+        append(&self.link(self.append_lane), &rpc).await
     }
 
     /// Keeps up to [`APPEND_WINDOW`] requests in flight. Frames are sent and responses are yielded
@@ -161,28 +155,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let link = self.link(self.append_lane);
-        let responses = input.map(move |request| {
-            let previous = request.prev_log_id;
-            let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-            let id = link.next_id();
-            let queued = wire::append_frame(id, &request).map(|frame| link.send(id, frame));
-            async move {
-                let body = await_response(queued.map_err(|error| malformed_frame_error(&error))?)
-                    .await
-                    .map_err(|error| to_rpc_error(&error))?;
-                let response: AppendResponse =
-                    wire::decode_body(&body).map_err(|error| malformed_frame_error(&error))?;
-                stream_result(response.into(), previous, last)
-            }
-        });
+        let responses = input.map(move |request| append(&link, &request));
         let responses: BoxStream<'s, _> = Box::pin(responses.buffered(APPEND_WINDOW));
         Box::pin(futures::future::ready(Ok(responses)))
     }
@@ -266,18 +244,24 @@ async fn await_response(queued: oneshot::Receiver<CallResult>) -> CallResult {
     queued.await.unwrap_or(Err(CallError::Lost))
 }
 
-fn stream_result(
-    response: AppendEntriesResponse<TypeConfig>,
-    previous: Option<LogId>,
-    last: Option<LogId>,
-) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
-    if response.is_conflict() && previous.is_none() {
-        return Err(NetworkError::from_string(
-            "the peer reported a conflict before the first log entry",
-        )
-        .into());
+/// Queues `request` at once, so that requests leave in the order of the calls.
+fn append(
+    link: &Link,
+    request: &AppendEntriesRequest<TypeConfig>,
+) -> impl Future<Output = Result<AppendResult<TypeConfig>, RpcError>> + use<> {
+    let (previous, last) = (request.prev_log_id, messages::last_log_id(request));
+    let id = link.next_id();
+    let queued = wire::append_frame(id, request).map(|frame| link.send(id, frame));
+    async move {
+        let queued = queued.map_err(|error| malformed_frame_error(&error))?;
+        let body = await_response(queued).await.map_err(|error| to_rpc_error(&error))?;
+        let response: AppendResponse =
+            wire::decode_body(&body).map_err(|error| malformed_frame_error(&error))?;
+        response.into_result(previous, last).ok_or_else(|| {
+            NetworkError::from_string("the peer reported a conflict before the first log entry")
+                .into()
+        })
     }
-    Ok(response.into_stream_result(previous, last))
 }
 
 /// Converts a call error, so that openraft retries an unreachable peer after a backoff and a lost

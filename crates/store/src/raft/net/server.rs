@@ -23,7 +23,8 @@ use super::super::shared::RaftShared;
 use super::super::snapshot::IncomingSnapshot;
 use super::identity::PeerContext;
 use super::messages::{
-    AppendResponse, SnapshotHead, TransferRequest, TransferResponse, VoteRequest, VoteResponse,
+    self, AppendResponse, SnapshotHead, TransferRequest, TransferResponse, VoteRequest,
+    VoteResponse,
 };
 use super::network::reply_frame;
 use super::outbox::Outbox;
@@ -273,10 +274,12 @@ async fn try_handle_request(
         PeerFrameKind::Append => {
             let request = wire::read_append(body)?;
             shared.contact.record(request.vote.leader_id.term, Instant::now());
-            reply_frame(id, &AppendResponse::from(raft.append_entries(request).await?))?
+            let last = messages::last_log_id(&request);
+            reply_frame(id, &AppendResponse::new(raft.append_entries(request).await?, last))?
         }
         PeerFrameKind::Vote | PeerFrameKind::PreVote => {
-            let request = wire::decode_body::<VoteRequest>(&body)?.into();
+            let own = raft.with_raft_state(|state| *state.vote_ref()).await?;
+            let request = wire::decode_body::<VoteRequest>(&body)?.received_by(own);
             let response = match kind {
                 PeerFrameKind::Vote => raft.vote(request).await?,
                 _ => raft.pre_vote(request).await?,
