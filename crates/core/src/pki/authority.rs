@@ -32,6 +32,11 @@ pub struct KeyPairPem {
     pub key: Secret,
 }
 
+/// Generates a P-256 key, as K3s does. rcgen's default is P-384, whose signatures cost far more.
+pub(super) fn p256_key() -> Result<KeyPair, PkiError> {
+    Ok(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)
+}
+
 /// The permitted use of a leaf certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CertificatePurpose {
@@ -66,7 +71,7 @@ impl Authority {
     /// Creates a new CA. As in K3s, the name includes the time (`k3sup-server-ca@1700000000`), so
     /// that the CAs of two clusters are easy to tell apart.
     pub fn create(name: &str) -> Result<Self, PkiError> {
-        let key = KeyPair::generate()?;
+        let key = p256_key()?;
         let certificate = authority(name)?.self_signed(&key)?.pem();
         let key = Secret::new(key.serialize_pem());
         Ok(Self { pair: KeyPairPem { certificate, key } })
@@ -91,7 +96,7 @@ impl Authority {
 
     /// Generates a key and issues a certificate for it.
     pub fn issue(&self, leaf: &LeafSpec) -> Result<KeyPairPem, PkiError> {
-        let key = KeyPair::generate()?;
+        let key = p256_key()?;
         let certificate = self.sign(leaf, &key)?;
         Ok(KeyPairPem { certificate, key: Secret::new(key.serialize_pem()) })
     }
@@ -169,7 +174,7 @@ pub(super) fn authority(name: &str) -> Result<CertificateParams, PkiError> {
 /// Generates a private key and returns it with its public key as PEM, for
 /// [`Authority::issue_for_public_key`].
 pub fn generate_key() -> Result<(Secret, String), PkiError> {
-    let key = KeyPair::generate()?;
+    let key = p256_key()?;
     Ok((Secret::new(key.serialize_pem()), key.public_key_pem()))
 }
 

@@ -9,7 +9,7 @@ use p256::SecretKey;
 use p256::pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _, LineEnding};
 use rcgen::{Issuer, KeyPair};
 
-use super::authority::authority;
+use super::authority::{authority, p256_key};
 use super::inspect::first_der;
 use super::{KeyPairPem, PkiError};
 use crate::secret::Secret;
@@ -24,7 +24,7 @@ pub fn successor(kind: &str, old: &KeyPairPem) -> Result<Option<KeyPairPem>, Pki
         return Ok(None);
     };
     let old_issuer = Issuer::from_ca_cert_pem(&old_root, read_key(&Secret::new(old_key))?)?;
-    let (root_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
+    let (root_key, key) = (p256_key()?, p256_key()?);
     let mut root = authority(&format!("k3s-{kind}-root"))?;
     let mut signing = authority(&format!("k3s-{kind}-ca"))?;
     // K3s treats a certificate without this extension as a root.
