@@ -13,8 +13,9 @@ use super::limits::{self, OUTPUT_BYTES_MAX};
 use super::python::printed_text;
 use super::{filters, lookups, macros, methods, operators};
 
-/// The maximum number of instructions for rendering one template.
-const FUEL: u64 = 1_000_000;
+/// The maximum number of steps for rendering one template. A step is an instruction, an item that
+/// an operator or filter visits, or 64 bytes of data.
+const FUEL: u64 = 10_000_000;
 
 /// The environment without a loader, built once because it registers several hundred functions.
 pub(super) static BASE: LazyLock<Arc<Environment<'static>>> = LazyLock::new(|| Arc::new(build()));

@@ -24,6 +24,13 @@ fn assert_refused(text: &str) {
 }
 
 #[test]
+fn a_search_for_each_of_many_items_is_within_the_limits() {
+    let text = "{% set all = range(1600) | list %}\
+                {% for i in all %}{% if i not in all %}lost{% endif %}{% endfor %}done";
+    assert_eq!(evaluate(text).unwrap(), json!("done"));
+}
+
+#[test]
 fn expressions_cannot_exceed_the_limits() {
     for expression in [
         "'a' * 5000000",
