@@ -7,7 +7,7 @@ use super::node::{Node, Value};
 
 /// Stands for undecodable bytes until the file is parsed. It is a noncharacter, because a valid
 /// file may contain the replacement character.
-const UNDECODABLE: &str = "\u{fdd0}";
+pub(super) const UNDECODABLE: &str = "\u{fdd0}";
 
 /// Decodes `bytes` as UTF-8, or as their byte order mark says. The text's reader must pass its names
 /// and values to [`require_decoded`].
@@ -63,6 +63,14 @@ mod tests {
     }
 
     #[test]
+    fn a_syntax_error_names_the_encoding_that_caused_it() {
+        for text in [&b"a\0:\0 \0b\0"[..], b"\xff\xfea\0:\0 \0b\0\n\0x"] {
+            let hint = parse_bytes("i", text).unwrap_err().remove(0).hint;
+            assert_eq!(hint.as_deref(), Some("save the file as UTF-8"));
+        }
+    }
+
+    #[test]
     fn only_comments_may_be_in_another_encoding() {
         for text in [&b"# M\xfcller\na: b\n"[..], b"a: 'b' # M\xfcller\n"] {
             assert_eq!(
@@ -70,7 +78,7 @@ mod tests {
                 Some("b")
             );
         }
-        for text in [&b"a: b\nc: M\xfcller"[..], b"a: b\nM\xfcller: c", b"a: b\nc: |\n  # \xfc\n"] {
+        for text in [&b"a: b\nc: M\xfcller"[..], b"a: b\nM\xfcller: c", b"c: |\n  # \xfc\n"] {
             let error = &parse_bytes("i", text).unwrap_err()[0];
             assert_eq!((error.line, &*error.message), (2, "this is not UTF-8 text"));
         }

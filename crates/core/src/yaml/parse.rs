@@ -1,11 +1,12 @@
 //! Builds the tree from parser events without recursion, enforcing all limits along the way.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Span};
 
-use super::encoding::decode;
+use super::encoding::{UNDECODABLE, decode};
 use super::finding::{DUPLICATE_KEY, SourceDiagnostic, SourcePosition};
 use super::indentation::{Padding, indent_continuation_lines, is_indentation_error};
 use super::kubectl;
@@ -138,9 +139,18 @@ fn build(
 ) -> (Option<Document>, Vec<SourceDiagnostic>) {
     let mut builder =
         Builder { file: Arc::clone(&start.file), padding, dialect, ..Builder::default() };
+    let lines = LazyCell::new(|| text.lines().collect::<Vec<_>>());
     for event in Parser::new_from_str(text) {
         let step = match event {
-            Ok((event, span)) => builder.handle_event(event, span),
+            Ok((event, mut span)) => {
+                if let Event::Scalar(content, ScalarStyle::Literal | ScalarStyle::Folded, ..) =
+                    &event
+                    && !content.trim().is_empty()
+                {
+                    span.start = content_start(&lines, span.start);
+                }
+                builder.handle_event(event, span)
+            }
             Err(error) => {
                 let diagnostic = builder.mark(error.marker()).finding(error.info());
                 Err(SourceDiagnostic {
@@ -161,9 +171,20 @@ fn build(
     (Some(Document { root, spellings: builder.spellings }), builder.diagnostics)
 }
 
-/// Names what copying from a web page may have left on the `line` of an error, or just above it.
+/// Returns where the text of the block scalar with `header` starts. Positions inside it count from
+/// there.
+fn content_start(lines: &[&str], header: Marker) -> Marker {
+    let mut following = lines.iter().enumerate().skip(header.line());
+    let first = following.find_map(|(index, line)| Some((index, line.find(|it| it != ' ')?)));
+    first.map_or(header, |(index, column)| Marker::new(header.index(), index + 1, column))
+}
+
+/// Names what an editor, or copying from a web page, may have left on the `line` of an error, or just above it.
 fn pasted_text_hint(text: &str, line: usize) -> Option<String> {
     text.lines().zip(1..=line).skip(line.saturating_sub(2)).find_map(|(text, number)| {
+        if text.contains('\0') || text.contains(UNDECODABLE) {
+            return Some("save the file as UTF-8".to_owned());
+        }
         if text.starts_with("```") {
             return Some(format!("remove the Markdown code fence on line {number}"));
         }
