@@ -299,7 +299,7 @@ impl<'a> Run<'a> {
             }
         }
         let library = job.library;
-        files::overrides::check(&library)?;
+        files::overrides::check(&library, job.playbook)?;
         for host in &mut hosts {
             host.connects_lazily = is_user_defined;
             // Built-in commands manage root's files, so `become` is the default for them.

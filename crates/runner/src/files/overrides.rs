@@ -30,8 +30,8 @@ const RETIRED: [(&str, &str); 15] = [
     ("upgrade-restart.yml", "upgrade-node.yml"),
 ];
 
-/// Fails if an override in `library` cannot be honoured.
-pub(crate) fn check(library: &Library) -> Result<(), Failure> {
+/// Fails if an override in `library` cannot be honoured by a run of `playbook`.
+pub(crate) fn check(library: &Library, playbook: &str) -> Result<(), Failure> {
     let Some(directory) = library.override_directory() else { return Ok(()) };
     for (name, current) in RETIRED {
         let mut paths = directory.candidates("playbooks", name).into_iter();
@@ -42,7 +42,7 @@ pub(crate) fn check(library: &Library) -> Result<(), Failure> {
         }
     }
     if directory.is_explicit {
-        refuse_strays(directory)?;
+        refuse_strays(directory, playbook)?;
     }
     let overrides = library.overrides().into_iter();
     let files = overrides.filter_map(|(name, _)| library.playbook(name).ok());
@@ -53,8 +53,9 @@ pub(crate) fn check(library: &Library) -> Result<(), Failure> {
 }
 
 /// Refuses a playbook or template beside the overrides that is none, and that no other file names.
-fn refuse_strays(directory: &OverrideDirectory) -> Result<(), Failure> {
+fn refuse_strays(directory: &OverrideDirectory, playbook: &str) -> Result<(), Failure> {
     let built_in = embedded_files().filter_map(|(path, _)| path.split_once('/'));
+    let built_in = built_in.chain([("playbooks", playbook)]);
     let known: BTreeSet<PathBuf> =
         built_in.flat_map(|(kind, name)| directory.candidates(kind, name)).collect();
     let folders: BTreeSet<&Path> = known.iter().filter_map(|path| path.parent()).collect();

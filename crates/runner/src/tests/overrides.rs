@@ -22,8 +22,8 @@ fn directory_with(files: &[(&str, &str)]) -> tempfile::TempDir {
 fn refusal(is_explicit: bool, files: &[(&str, &str)]) -> Option<String> {
     let directory = directory_with(files);
     let library = Library::new(is_explicit.then(|| directory.path()), directory.path());
-    assert!(check(&library.clone().user_defined()).is_ok());
-    check(&library).err().map(|failure| failure.to_string())
+    assert!(check(&library.clone().user_defined(), "site.yml").is_ok());
+    check(&library, "site.yml").err().map(|failure| failure.to_string())
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn an_override_that_restarts_a_node_is_refused() {
     let play = |task: &str| format!("- hosts: servers\n  tasks:\n    - {task}\n");
     for task in [
         "service: {name: '{{ layout.service }}', state: restarted}",
-        "service: {name: '{{ layout.service }}', state: \"{{ 'restarted' }}\"}",
+        "systemd: {name: k3sup.service, state: restarted}",
     ] {
         let mut stage = TestCluster::new(3, 0);
         block_on(stage.up()).unwrap();

@@ -8,7 +8,9 @@ use super::*;
 async fn run_on(stage: &mut TestCluster, playbook: &str) -> Result<RunSummary, Failure> {
     let directory = tempfile::tempdir().unwrap();
     fs::create_dir(directory.path().join("templates")).unwrap();
-    fs::write(directory.path().join("templates/t.j2"), "hello {{ name }}\n").unwrap();
+    if playbook.contains("t.j2") {
+        fs::write(directory.path().join("templates/t.j2"), "hello {{ name }}\n").unwrap();
+    }
     fs::write(directory.path().join("play.yml"), playbook).unwrap();
     stage.play("play.yml", Some(directory.path())).await
 }
