@@ -72,11 +72,13 @@ fn init_writes_a_valid_inventory_and_keeps_an_existing_one() {
     project.run("init --servers 192.0.2.300", 5, &["`192.0.2.300` is not a valid IP address"]);
     let init = "init --servers 192.0.2.11 --agents 007=ops@[2001:db8::1]:2222 --name 0123";
     project.run(init, 0, &["Wrote inventory.yaml", "k3sup-rs up"]);
+    project.run("init --servers other --cluster-name a", 5, &["use '--name'"]);
+    project.run("snapshot fetch latest -o a.age", 5, &["use '--file'"]);
     project.run("init --servers other", 5, &["already exists", "--overwrite"]);
     let listed = project.run("inventory list", 0, &["192.0.2.11", "007", "ops@[2001:db8::1]:2222"]);
     assert!(!listed.contains("warning"), "{listed}");
     project.run("render config --host server1", 0, &["/etc/rancher/k3s/token"]);
-    project.run("init --servers other --force", 0, &[]);
+    project.run("init --servers other --overwrite", 0, &[]);
     project.run("inventory list", 0, &["other"]);
     project.run("schema", 0, &["json-schema.org", "\"k3s_version\""]);
 }

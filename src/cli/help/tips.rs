@@ -26,13 +26,14 @@ const COMMANDS: [(&[&str], &str); 15] = [
 ];
 
 /// The options that other tools' options correspond to.
-const OPTIONS: [(&[&str], &str); 7] = [
+const OPTIONS: [(&[&str], &str); 8] = [
     (&["--dry-run", "--dryrun", "--noop", "--plan", "--preview", "-n"], "--check"),
     (&["--auto-approve", "--assume-yes", "--no-confirm"], "--yes"),
     (&["--config", "--hosts"], "--inventory"),
     (&["--json", "--format"], "--output"),
     (&["-o", "--output"], "--file"),
     (&["--force"], "--overwrite"),
+    (&["--cluster-name"], "--name"),
     (&["-i", "--identity"], "--ssh-key"),
 ];
 
@@ -43,6 +44,10 @@ pub(in crate::cli) fn with_tip(mut error: clap::Error, command: &clap::Command) 
     let tip = match error.kind() {
         ErrorKind::InvalidSubcommand => command_tip(&word(ContextKind::InvalidSubcommand), command),
         ErrorKind::UnknownArgument => argument_tip(&word(ContextKind::InvalidArg), command),
+        // Where `--output` selects a format, its value may be meant as a file.
+        ErrorKind::InvalidValue if word(ContextKind::InvalidArg).starts_with("--output ") => {
+            argument_tip("--output", command).map(|tip| format!("to name a file, {tip}"))
+        }
         _ => None,
     };
     if let Some(tip) = tip {
