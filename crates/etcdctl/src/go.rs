@@ -143,10 +143,9 @@ pub(super) fn quote(bytes: &[u8]) -> String {
     text
 }
 
-/// Returns whether a non-ASCII character is printable, according to Rust's `escape_debug`. That
-/// method also escapes a leading combining mark, so a letter is prepended.
+/// Returns whether a non-ASCII character is printable, by the categories of Go's `unicode.IsPrint`.
 fn is_printable(character: char) -> bool {
-    !format!("a{character}").escape_debug().to_string().contains('\\')
+    regex::regex!(r"[\pL\pM\pN\pP\pS]").is_match(character.encode_utf8(&mut [0; 4]))
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ const INTERNAL: &str = "k3sup_api_host k3sup_api_servers k3sup_files k3sup_host_
     k3s_has_agent_token k3s_adopted k3s_new_settings k3s_server_url k3s_settings \
     k3s_source k3sup_network node_directories node_files withheld_files \
     k3s_unknown_settings leaving_host leaving_node k3sup_firewall_rules reboot_all reboot_never run \
-    maintenance_awaited maintenance_drains \
+    maintenance_awaited maintenance_drains maintenance_failed \
     server_settings upgrade_to verify_seconds verify_stopped with_token";
 
 /// The keywords whose values are expressions without braces.
