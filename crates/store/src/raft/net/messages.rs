@@ -78,8 +78,8 @@ pub(crate) fn last_log_id(request: &raft::AppendEntriesRequest<TypeConfig>) -> O
 
 impl AppendResponse {
     /// `last` is the [`last_log_id`] of the request.
-    pub(crate) fn new(result: raft::AppendResult<TypeConfig>, last: Option<LogId>) -> Self {
-        match result {
+    pub(crate) fn new(result: &raft::AppendResult<TypeConfig>, last: Option<LogId>) -> Self {
+        match *result {
             Ok(matched) if matched == last => Self::Success,
             Ok(matched) => Self::PartialSuccess(matched),
             Err(raft::AppendError::Conflict { .. }) => Self::Conflict,

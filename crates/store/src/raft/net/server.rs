@@ -275,7 +275,7 @@ async fn try_handle_request(
             let request = wire::read_append(body)?;
             shared.contact.record(request.vote.leader_id.term, Instant::now());
             let last = messages::last_log_id(&request);
-            reply_frame(id, &AppendResponse::new(raft.append_entries(request).await?, last))?
+            reply_frame(id, &AppendResponse::new(&raft.append_entries(request).await?, last))?
         }
         PeerFrameKind::Vote | PeerFrameKind::PreVote => {
             let own = raft.with_raft_state(|state| *state.vote_ref()).await?;
