@@ -1,6 +1,6 @@
 //! Takes a node out of service and returns it, without taking down the applications on it.
 //!
-//! Starting maintenance writes a [`Record`] into an annotation of the Node: whether the cordon is
+//! Starting maintenance writes a `Record` into an annotation of the Node: whether the cordon is
 //! ours, and how many ready pods each affected workload had. Finishing undoes that cordon, and
 //! waits until the workloads have as many ready pods again. The record outlives a killed run, so
 //! the next run finishes the maintenance, and no further node is drained before that.

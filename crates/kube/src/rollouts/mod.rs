@@ -1,6 +1,6 @@
 //! Follows the objects that `up` has created or edited, until they serve their new revision.
 //!
-//! An object is recorded as [`pending`] before it is applied, so neither a killed run nor a failed one
+//! An object is recorded as `pending` before it is applied, so neither a killed run nor a failed one
 //! loses it. The control node removes the entry once it has seen the object serve.
 
 mod assessment;
