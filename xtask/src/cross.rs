@@ -30,12 +30,13 @@ pub(crate) fn run(sh: &Shell, target: &str, args: &[impl AsRef<OsStr>]) -> Resul
         .env("PATH", std::env::join_paths(path)?)
         .env("CARGO_TARGET_DIR", target_dir(sh)?);
 
-    if !has_standard_library(sh, target)? {
+    let rustlib = Path::new(&cmd!(sh, "rustc --print sysroot").read()?).join("lib/rustlib");
+    if !rustlib.join(target).is_dir() && !cmd!(sh, "rustup target add {target}").succeeds() {
         zigbuild = zigbuild.args(["-Z", "build-std"]).env("RUSTC_BOOTSTRAP", "1");
         // The C start files come with rustup's library, so Zig has to supply its own.
         let flags = sh.var("RUSTFLAGS").unwrap_or_default();
         zigbuild = zigbuild.env("RUSTFLAGS", format!("{flags} -C link-self-contained=no"));
-        if !rustlib(sh)?.join("src").is_dir() {
+        if !rustlib.join("src").is_dir() {
             let sources = standard_library_sources(sh).with_context(|| {
                 format!("no standard library for {target}; see `rustup target add {target}`")
             })?;
@@ -44,15 +45,6 @@ pub(crate) fn run(sh: &Shell, target: &str, args: &[impl AsRef<OsStr>]) -> Resul
         }
     }
     zigbuild.run_to_stderr()
-}
-
-/// Whether rustup has the standard library for `target`, or can install it.
-pub(crate) fn has_standard_library(sh: &Shell, target: &str) -> Result<bool> {
-    Ok(rustlib(sh)?.join(target).is_dir() || cmd!(sh, "rustup target add {target}").succeeds())
-}
-
-fn rustlib(sh: &Shell) -> Result<PathBuf> {
-    Ok(Path::new(&cmd!(sh, "rustc --print sysroot").read()?).join("lib/rustlib"))
 }
 
 /// Installs the standard library's sources from conda-forge and returns their directory.

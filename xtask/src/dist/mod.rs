@@ -18,7 +18,6 @@ use xshell::{Shell, cmd};
 
 use self::contents::Contents;
 use crate::cross;
-use crate::process::CmdExt;
 use crate::workspace::{self, PRODUCT};
 
 /// The architectures of a release, as `uname -m` names them.
@@ -60,17 +59,9 @@ impl Binaries {
 
     fn build(&self, sh: &Shell, quick: bool) -> Result<()> {
         let profile = if quick { QUICK_PROFILE } else { "dist" };
-        let args = ["--locked", "--profile", profile, "--package", PRODUCT, "--bins"];
-        let target = if quick { quick_target(sh, &self.arch)? } else { self.target() };
-        if target == self.target() {
-            cross::run(sh, &target, &[&["zigbuild"], &args[..]].concat())?;
-        } else {
-            cmd!(sh, "cargo build {args...} --target {target}")
-                .env("RUSTFLAGS", "-C target-feature=+crt-static")
-                .env("CARGO_TARGET_DIR", cross::target_dir(sh)?)
-                .run_to_stderr()?;
-        }
-        let built = cross::target_dir(sh)?.join(target).join(profile);
+        let args = ["zigbuild", "--locked", "--profile", profile, "--package", PRODUCT, "--bins"];
+        cross::run(sh, &self.target(), &args)?;
+        let built = cross::target_dir(sh)?.join(self.target()).join(profile);
         sh.copy_file(built.join(PRODUCT), &self.program)?;
         Ok(sh.copy_file(built.join(EXECUTOR), &self.executor)?)
     }
@@ -94,21 +85,10 @@ fn target(arch: &str) -> String {
     }
 }
 
-/// Returns the target of a quick build. Without a standard library for musl, it is this machine's own
-/// target, with glibc linked statically, which saves compiling the library.
-fn quick_target(sh: &Shell, arch: &str) -> Result<String> {
-    let musl = target(arch);
-    let is_native = cfg!(target_os = "linux") && arch == std::env::consts::ARCH;
-    if is_native && !cross::has_standard_library(sh, &musl)? {
-        return Ok(cmd!(sh, "rustc --print host-tuple").read()?);
-    }
-    Ok(musl)
-}
-
 /// Returns where `dist --quick` builds the program for this machine, next to its executor.
 pub(crate) fn quick_program(sh: &Shell) -> Result<PathBuf> {
     Ok(cross::target_dir(sh)?
-        .join(quick_target(sh, std::env::consts::ARCH)?)
+        .join(target(std::env::consts::ARCH))
         .join(QUICK_PROFILE)
         .join(PRODUCT))
 }
