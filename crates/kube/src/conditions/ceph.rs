@@ -16,9 +16,7 @@ const STATUS_AGE_MAX: Duration = Duration::from_secs(600);
 
 /// The warnings that say nothing about redundancy, and that may last for weeks. The two about flags
 /// come from `noout`, which Rook and operators set for maintenance.
-const HARMLESS_WARNINGS: [&str; 15] = [
-    "AUTH_INSECURE_GLOBAL_ID_RECLAIM",
-    "AUTH_INSECURE_GLOBAL_ID_RECLAIM_ALLOWED",
+const HARMLESS_WARNINGS: [&str; 13] = [
     "DAEMON_OLD_VERSION",
     "MANY_OBJECTS_PER_PG",
     "MON_DISK_BIG",
@@ -33,6 +31,11 @@ const HARMLESS_WARNINGS: [&str; 15] = [
     "TELEMETRY_CHANGED",
     "TOO_MANY_PGS",
 ];
+
+/// The warnings about insecure authentication last as long as a client or kernel needs it.
+fn is_harmless(code: &str) -> bool {
+    code.starts_with("AUTH_INSECURE_") || HARMLESS_WARNINGS.contains(&code)
+}
 
 /// Returns the problems of `clusters`, or `None` if the nodes hold the data of none.
 pub(super) fn problems(
@@ -58,7 +61,7 @@ fn problems_of(cluster: &Json, request: &ConditionRequest) -> Vec<ConditionProbl
         (_, None) => problems.push(problem(name, &format!("has {health}"))),
         (_, Some(details)) => {
             for (code, check) in details {
-                if health != "HEALTH_WARN" || !HARMLESS_WARNINGS.contains(&code.as_str()) {
+                if health != "HEALTH_WARN" || !is_harmless(code) {
                     let message = text(check, "/message");
                     problems.push(problem(code, &format!("has {health}: {code} ({message})")));
                 }
@@ -103,6 +106,8 @@ mod tests {
         assert_eq!(names("HEALTH_OK", &["MON_DOWN"], 0, None), "");
         assert_eq!(names("HEALTH_WARN", &["RECENT_CRASH", "OSDMAP_FLAGS"], 0, None), "");
         assert_eq!(names("HEALTH_WARN", &["RECENT_CRASH", "PG_DEGRADED"], 0, None), "PG_DEGRADED");
+        let keys = ["AUTH_INSECURE_CLIENT_KEY_TYPE", "AUTH_INSECURE_GLOBAL_ID_RECLAIM"];
+        assert_eq!(names("HEALTH_WARN", &keys, 0, None), "");
         assert_eq!(names("HEALTH_ERR", &["error"], 0, None), "error");
         assert_eq!(names("HEALTH_WARN", &[], 0, None), "main");
         assert_eq!(names("", &[], 0, None), "main");
