@@ -7,15 +7,20 @@
       - /bin/sh
       - -c
       - |
+        # A pipe would lose the exit code of the package manager.
         if command -v apt-get; then
-          [ "$0" = check ] || apt-get --quiet update || exit 1
+          [ "$0" = check ] || apt-get --quiet -o APT::Update::Error-Mode=any update || exit 1
+          list=$(apt-get --simulate dist-upgrade) || exit 1
           # A failed upgrade leaves packages that are only configured.
-          apt-get --simulate dist-upgrade | awk '/^(Inst|Conf) / && !seen[$2]++ { print "package", $2 }'
+          echo "$list" | awk '/^(Inst|Conf) / && !seen[$2]++ { print "package", $2 }'
         elif command -v dnf; then
-          dnf --quiet check-update | awk 'NF == 3 { print "package", $1 }'
+          # 100 means that there are updates.
+          list=$(dnf --quiet --setopt='*.skip_if_unavailable=False' check-update) || [ $? = 100 ] || exit 1
+          echo "$list" | awk 'NF == 3 { print "package", $1 }'
         elif command -v apk; then
           [ "$0" = check ] || apk update --quiet || exit 1
-          apk upgrade --simulate | awk '/ (Upgrading|Installing) / { print "package", $3 }'
+          list=$(apk upgrade --simulate) || exit 1
+          echo "$list" | awk '/ (Upgrading|Installing) / { print "package", $3 }'
         else
           echo 'cannot upgrade packages: the host has none of apt, dnf and apk' >&2
           exit 1
@@ -49,7 +54,7 @@
         command -v systemd-detect-virt >/dev/null && systemd-detect-virt --quiet --container && exit
         now=$(uname -r)
         # Only a kernel of the same flavour replaces the running one.
-        flavour() { case $1 in *.el*|*.fc*|*.amzn*) echo "${1##*.}";; *) echo "$1" | sed 's/^[0-9.+-]*//';; esac; }
+        flavour() { case $1 in *.el*|*.fc*|*.amzn*) echo "${1##*.}";; *) echo "$1" | sed 's/+deb[0-9]*//; s/^[0-9.+-]*//';; esac; }
         # shellcheck disable=SC2045 # A glob does not sort by version.
         for kernel in $(ls -v /lib/modules 2>/dev/null); do
           kind=$(flavour "$kernel")
