@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use clap::ValueEnum;
 pub(crate) use k3sup_rs_ops::units::{age, bytes};
 pub(crate) use k3sup_rs_terminal::output::{
-    error, json, line, size, supports_colour, with_progress_hidden, write_all,
+    error, json, line, size, stop_if_unread, supports_colour, with_progress_hidden, write_all,
 };
 pub(crate) use k3sup_rs_terminal::table::{render, table};
 

@@ -354,13 +354,17 @@ pub(super) async fn watch(
         if response.events.is_empty() {
             continue;
         }
-        if printer.print_structured(&response)? {
-            continue;
+        if !printer.print_structured(&response)? {
+            for event in &response.events {
+                output::line(event_type_name(event))?;
+                event
+                    .prev_kv
+                    .iter()
+                    .chain(&event.kv)
+                    .try_for_each(|pair| printer.print_pair(pair))?;
+            }
         }
-        for event in &response.events {
-            output::line(event_type_name(event))?;
-            event.prev_kv.iter().chain(&event.kv).try_for_each(|pair| printer.print_pair(pair))?;
-        }
+        output::stop_if_unread()?;
     }
     Ok(())
 }

@@ -137,6 +137,7 @@ async fn keep_alive(
         if once {
             return Ok(());
         }
+        output::stop_if_unread()?;
         let renew_interval_secs = u64::try_from(response.ttl).unwrap_or(3).max(3) / 3;
         tokio::time::sleep(std::time::Duration::from_secs(renew_interval_secs)).await;
         requests.send(request).await.map_err(closed)?;

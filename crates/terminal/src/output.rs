@@ -1,15 +1,19 @@
 //! The single place where commands write to standard output and standard error.
 //!
-//! A closed pipe (`| head`) ends the program quietly.
+//! After a pipe has been closed (`| head`), output is discarded, so that a command still finishes
+//! its changes and returns its own exit code.
 
 use std::io::{IsTerminal, Write};
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use indicatif::{MultiProgress, ProgressDrawTarget};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde::Serialize;
 
 use crate::escape::printable;
+
+static IS_PIPE_CLOSED: AtomicBool = AtomicBool::new(false);
 
 /// Prints a line to standard output. Control characters are escaped.
 pub fn line(text: &str) -> Result<(), Failure> {
@@ -23,12 +27,20 @@ pub fn write_all(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),
-        // The reader closed the pipe: stop, but report no error.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => {
-            Err(Failure::new(ExitCode::Ok, ""))
+            IS_PIPE_CLOSED.store(true, Ordering::Relaxed);
+            Ok(())
         }
         Err(error) => Err(Failure::new(ExitCode::Error, format!("cannot write output: {error}"))),
     }
+}
+
+/// Ends a command that would print for ever, without an error, once nobody reads its output.
+pub fn stop_if_unread() -> Result<(), Failure> {
+    if IS_PIPE_CLOSED.load(Ordering::Relaxed) {
+        return Err(Failure::new(ExitCode::Ok, ""));
+    }
+    Ok(())
 }
 
 /// Prints a value as indented JSON.

@@ -57,7 +57,8 @@ pub(super) async fn run(args: Args) -> Result<(), Failure> {
     let mut width = 0;
     let mut print = |entries: &[LogEntry]| {
         width = entries.iter().map(|entry| entry.host.len()).fold(width, usize::max);
-        entries.iter().try_for_each(|entry| output::line(&render(entry, args.output, width)))
+        entries.iter().try_for_each(|entry| output::line(&render(entry, args.output, width)))?;
+        if request.follow { output::stop_if_unread() } else { Ok(()) }
     };
     tokio::select! {
         result = logs(&context, &request, &mut print) => result,

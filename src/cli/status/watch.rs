@@ -52,6 +52,7 @@ pub(super) async fn run(context: &Context, format: Format, seconds: u64) -> Resu
                 }
             }
         }
+        output::stop_if_unread()?;
         tokio::select! {
             () = &mut stop => break,
             () = tokio::time::sleep(Duration::from_secs(seconds)) => {}
