@@ -8,6 +8,8 @@
 //!
 //! This crate is separate from `k3sup-rs-core` so that core does not wait for `reqwest` to compile.
 
+mod proxies;
+
 use std::error::Error;
 use std::io;
 
@@ -21,7 +23,8 @@ pub const USER_AGENT: &str = concat!("k3sup-rs/", env!("CARGO_PKG_VERSION"));
 
 /// Starts a client that uses the environment's proxy and follows up to ten redirects.
 pub fn builder(tls: ClientConfig) -> ClientBuilder {
-    reqwest::Client::builder().tls_backend_preconfigured(tls)
+    let builder = reqwest::Client::builder().tls_backend_preconfigured(tls);
+    proxies::from_environment().fold(builder, ClientBuilder::proxy)
 }
 
 /// Starts an HTTP/1 client that ignores the environment's proxy and does not follow redirects.

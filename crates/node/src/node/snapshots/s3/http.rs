@@ -71,7 +71,9 @@ impl S3HttpConnector {
         {
             bucket = bucket.no_proxy();
         } else if !config.proxy.is_empty() {
-            bucket = bucket.proxy(reqwest::Proxy::all(&config.proxy).map_err(settings_error)?);
+            bucket = bucket
+                .no_proxy()
+                .proxy(reqwest::Proxy::all(&config.proxy).map_err(settings_error)?);
         }
         let metadata_client =
             k3sup_rs_http::builder(tls).connect_timeout(METADATA_SERVICE_TIMEOUT).no_proxy();
