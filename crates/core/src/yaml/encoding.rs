@@ -63,6 +63,13 @@ mod tests {
     }
 
     #[test]
+    fn json_may_escape_a_character_as_a_pair() {
+        let document = parse_bytes("i", br#"{"a": "\ud83d\uDE00 \\ud83d\\ude00"}"#).unwrap();
+        assert_eq!(document.root().get("a").unwrap().as_str(), Some("\u{1f600} \\ud83d\\ude00"));
+        assert!(parse_bytes("i", br#"{"a": "\ud83d"}"#).is_err());
+    }
+
+    #[test]
     fn a_syntax_error_names_the_encoding_that_caused_it() {
         for text in [&b"a\0:\0 \0b\0"[..], b"\xff\xfea\0:\0 \0b\0\n\0x"] {
             let hint = parse_bytes("i", text).unwrap_err().remove(0).hint;

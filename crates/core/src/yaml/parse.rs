@@ -1,10 +1,13 @@
 //! Builds the tree from parser events without recursion, enforcing all limits along the way.
 
+use std::borrow::Cow;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use regex::{Captures, regex};
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Span};
+use serde::de::IgnoredAny;
 
 use super::encoding::{UNDECODABLE, decode};
 use super::finding::{DUPLICATE_KEY, SourceDiagnostic, SourcePosition};
@@ -128,7 +131,21 @@ fn parse_dialect(
     {
         return build(&text, &start, padding, dialect);
     }
+    if parsed.0.is_none() && serde_json::from_str::<IgnoredAny>(text).is_ok() {
+        return build(&join_surrogate_pairs(text), &start, Padding::default(), dialect);
+    }
     parsed
+}
+
+/// Replaces the pairs of escapes in `json` that stand for one character, which YAML lacks.
+fn join_surrogate_pairs(json: &str) -> Cow<'_, str> {
+    regex!(r"(?i-u)\\\\|\\ud[89ab]\w\w\\ud[c-f]\w\w").replace_all(json, |escape: &Captures<'_>| {
+        let (escape, []) = escape.extract();
+        match serde_json::from_str::<char>(&format!("\"{escape}\"")) {
+            Ok(character) => format!("\\U{:08x}", u32::from(character)),
+            Err(_) => escape.to_owned(),
+        }
+    })
 }
 
 fn build(

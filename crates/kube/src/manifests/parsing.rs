@@ -52,7 +52,7 @@ pub fn parse_as_kubectl(
         manifests.map(|manifests| (manifests, warnings))
     };
     read(documents(text)).or_else(|errors| {
-        // YAML has neither JSON's surrogate pairs nor its sequences of objects.
+        // YAML lacks JSON's sequences of objects.
         let values = json_values(text).unwrap_or_default();
         let result = read(values.iter().map(|(line, value)| (*line, value.as_str())).collect());
         result.ok().filter(|_| !values.is_empty()).ok_or(errors)
