@@ -6,6 +6,7 @@ use std::sync::Arc;
 use k3sup_rs_ansible::inventory::ValidationLevel;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ops::playbook_run::{PlaybookOutcome, PlaybookRun};
+use k3sup_rs_runner::RESULT_VARIABLE;
 use k3sup_rs_runner::event::{Event, Status};
 use parking_lot::Mutex;
 use serde_json::{Map, Value as Json, json};
@@ -14,10 +15,6 @@ use super::output::{self, Format};
 use super::playbook::RunArgs;
 use crate::report::exec_results::{self, ExecHostResult};
 use crate::report::style::Style;
-
-/// The name of the task whose message carries a host's full result, which the preceding task
-/// registers in the variable `said`.
-const RESULT_TASK: &str = "answer";
 
 /// Arguments of `exec`.
 #[derive(Debug, clap::Args)]
@@ -76,22 +73,17 @@ impl Args {
         })
     }
 
-    /// Builds a playbook that runs the task and reports its full result.
+    /// Builds a playbook that runs the task and returns its result.
     fn playbook(&self) -> Result<String, Failure> {
         let mut task = self.task()?;
         let name = self.module.clone().unwrap_or_else(|| self.command.join(" "));
         task.extend([
             ("name".to_owned(), escape_jinja(&name).into()),
-            ("register".to_owned(), "said".into()),
+            ("register".to_owned(), RESULT_VARIABLE.into()),
             ("ignore_errors".to_owned(), true.into()),
         ]);
-        let result_task = json!({
-            "name": RESULT_TASK,
-            "debug": { "msg": "{{ said | to_json }}" },
-            "check_mode": false,
-        });
         let mut play = json!({
-            "name": "exec", "hosts": self.pattern, "gather_facts": false, "tasks": [task, result_task],
+            "name": "exec", "hosts": self.pattern, "gather_facts": false, "tasks": [task],
         });
         if self.becomes
             && let Some(play) = play.as_object_mut()
@@ -118,7 +110,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let run = PlaybookRun::ad_hoc("exec", text).on(context.read_inventory(ValidationLevel::Hosts)?);
     let PlaybookOutcome { inventory, summary, .. } =
         run.with_listener(events.clone()).run(&context).await?;
-    let mut results = host_results(&events.lock());
+    let mut results = host_results(&events.lock(), summary.results);
     results.sort_by_key(|result| inventory.hosts.iter().position(|host| host.name == result.host));
     match args.run.output {
         Format::Json => output::json(&results)?,
@@ -155,17 +147,16 @@ fn hints(events: &[Event]) -> BTreeSet<String> {
     events.iter().filter_map(hint).collect()
 }
 
-/// Extracts the result of each host from the events of the run.
-fn host_results(events: &[Event]) -> Vec<ExecHostResult> {
+/// Returns the result of each host. One that has `registered` none, as in check mode, has only the
+/// status in its event.
+fn host_results(events: &[Event], registered: BTreeMap<String, Json>) -> Vec<ExecHostResult> {
     let mut by_host = BTreeMap::new();
     for event in events {
         let Event::Result(result) = event else { continue };
         let (host, message) = (&result.host, result.message.as_deref().unwrap_or_default());
-        let host_result = match (result.status, result.task == RESULT_TASK) {
-            (Status::Unreachable, _) => ExecHostResult::unreachable(host, message),
-            // In check mode, only the status of the task itself may be known.
-            (Status::Unknown, true) => continue,
-            (status, false) => ExecHostResult::new(
+        let host_result = match result.status {
+            Status::Unreachable => ExecHostResult::unreachable(host, message),
+            status => ExecHostResult::new(
                 host,
                 json!({
                     "changed": status == Status::Changed,
@@ -174,13 +165,13 @@ fn host_results(events: &[Event]) -> Vec<ExecHostResult> {
                     "msg": message,
                 }),
             ),
-            (_, true) => {
-                let fields =
-                    serde_json::from_str(message).unwrap_or_else(|_| json!({ "msg": message }));
-                ExecHostResult::new(host, fields)
-            }
         };
-        by_host.insert(host, host_result);
+        by_host.insert(host.clone(), host_result);
+    }
+    for (host, fields) in registered {
+        if let Some(result) = by_host.get_mut(&host).filter(|result| !result.unreachable) {
+            *result = ExecHostResult::new(&host, fields);
+        }
     }
     by_host.into_values().collect()
 }

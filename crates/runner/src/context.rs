@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use k3sup_rs_ansible::config::Config;
 use k3sup_rs_ansible::playbook::{Playbook, Setting, SpannedText};
 use k3sup_rs_ansible::template::{Engine, LookupContext};
+use k3sup_rs_cluster::logs::mask_configuration;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_ssh::{RemoteError, Session};
 use parking_lot::Mutex;
@@ -219,6 +220,7 @@ impl RunContext<'_> {
         };
         mask(&mut result.message);
         mask(&mut result.hint);
+        result.diff = result.diff.as_deref().map(mask_configuration);
         mask(&mut result.diff);
         mask(&mut result.item);
         for reason in &mut result.reasons {

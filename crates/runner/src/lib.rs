@@ -106,7 +106,12 @@ pub struct RunSummary {
     pub changed: bool,
     /// The highest number of round trips to any one host.
     pub round_trips_max: u64,
+    /// What each host has registered as [`RESULT_VARIABLE`], without secrets.
+    pub results: BTreeMap<String, serde_json::Value>,
 }
+
+/// The variable in which a playbook returns data to its caller.
+pub const RESULT_VARIABLE: &str = "k3sup_result";
 
 /// The inputs of a run.
 pub struct Job<'a> {
@@ -473,6 +478,10 @@ impl<'a> Run<'a> {
         let mut summary = RunSummary { changed: self.changed, ..RunSummary::default() };
         let mut recaps = Vec::new();
         for host in &mut self.hosts {
+            if let Some(Var::Plain(result)) = host.registered_vars.get(RESULT_VARIABLE) {
+                let result = self.context.masker.mask_data(result.clone());
+                summary.results.insert(host.name().to_owned(), result);
+            }
             let trips = host.round_trips();
             host.recap.round_trips += trips;
             let counts =

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use k3sup_rs_core::secret::MASK;
-use regex::Regex;
+use regex::{Captures, Regex, regex};
 
 /// The endings of the names of secret settings.
 const NAME: &str =
@@ -16,7 +16,6 @@ static PATTERNS: LazyLock<Vec<Regex>> = LazyLock::new(|| {
         // JSON web tokens, such as those of service accounts.
         r"(?-u)()eyJ[\w-]{8,}\.[\w-]{8,}\.[\w-]*",
         r"(?i-u)(bearer |authorization[[:punct:] ]{1,6}basic )[\w+/.~=-]{16,}",
-        r#"(://[^\s/:@"]*:)[^\s/"]+(@)"#,
         r"(?s)(-----BEGIN [A-Z ]*PRIVATE KEY-----).+?(-----END|$)",
         // A line of a PEM block.
         r"^()(?:[A-Za-z0-9+/]{64}|[A-Za-z0-9+/]{10,63}==?)$",
@@ -33,7 +32,28 @@ pub fn mask_credentials(text: &str) -> String {
     let replacement = format!("${{1}}{MASK}${{2}}");
     let mask =
         |text: String, pattern: &Regex| pattern.replace_all(&text, &replacement).into_owned();
-    PATTERNS.iter().fold(text.to_owned(), mask)
+    PATTERNS.iter().fold(mask_url_passwords(text), mask)
+}
+
+/// Returns `text` without the passwords in its URLs. One with a slash differs from a port and a path
+/// in that it does not start with a number.
+pub fn mask_url_passwords(text: &str) -> String {
+    let password = regex!(r#"(://[^\s/:@"\[]*:)(?:[^\s/"]+|\d*[^\s\d/"][^\s"]*)@"#);
+    password.replace_all(text, format!("${{1}}{MASK}@")).into_owned()
+}
+
+/// Like [`mask_credentials`], for the text or the diff of a file, in which a line may be a setting.
+pub fn mask_configuration(text: &str) -> String {
+    static SETTING: LazyLock<Option<Regex>> = LazyLock::new(|| {
+        Regex::new(&format!(r#"(?m)^([-+ \t]*(?-u:[\w.-])*{NAME}(?:: +| += +))([^\s"'|>].*)$"#))
+            .ok()
+    });
+    let text = mask_credentials(text);
+    let mask = |setting: &Captures<'_>| match setting.extract() {
+        (line, [_, "true" | "false"]) => line.to_owned(),
+        (_, [name, _]) => format!("{name}{MASK}"),
+    };
+    SETTING.iter().fold(text, |text, setting| setting.replace_all(&text, mask).into_owned())
 }
 
 #[cfg(test)]
@@ -47,6 +67,7 @@ mod tests {
             ("got % back", "eyJhbGciOiJSUzI1.eyJhdWQiOlsi.c2ln"),
             ("Authorization: Bearer %", "abcdef.0123456789abcdef"),
             ("mysql://k3s:%@tcp(db:3306)/k3s", "p@ss"),
+            ("HTTPS_PROXY=http://me:%@proxy:3128", "a/b#c"),
             ("-----BEGIN EC PRIVATE KEY-----%-----END", "\\nMHcC\\n"),
             ("%", &"MHc+".repeat(16)),
             (r#"{"password":"%","user":"u"}"#, "two words"),
@@ -56,6 +77,13 @@ mod tests {
         ] {
             assert_eq!(mask_credentials(&context.replace('%', secret)), context.replace('%', MASK));
         }
+    }
+
+    #[test]
+    fn a_diff_loses_only_its_credentials() {
+        let diff = "+  password: %\n-db.password = %\n+automountServiceAccountToken: false\n\
+                    +token-file: /etc/token\n+image: https://registry:5000/app@sha256:00\n";
+        assert_eq!(mask_configuration(&diff.replace('%', "open sesame")), diff.replace('%', MASK));
     }
 
     #[test]

@@ -1,14 +1,12 @@
 //! Reports the finished items of a task: their results, fields and warnings.
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_core::secret::MASK;
 use serde_json::Value as Json;
 
 use super::FinishedItem;
 use crate::Run;
 use crate::event::{HIDDEN, Status, TaskResult};
 use crate::execution::job::{ItemOutcome, ItemStage, Job, JobItem};
-use crate::variables::mask::Masker;
 
 impl Run<'_> {
     /// Emits a result for each item, or one for a loop without items.
@@ -102,20 +100,7 @@ impl Run<'_> {
         if !(item.iteration.is_secret || is_debug && fields.contains_key("msg")) {
             fields.extend(item.iteration.result_fields.clone());
         }
-        let fields = masked(&context.masker, Json::Object(fields));
+        let fields = context.masker.mask_data(Json::Object(fields));
         context.sinks.lock().report.result_fields(&fields, is_message);
-    }
-}
-
-/// Returns `value` with the secrets in its strings masked.
-fn masked(masker: &Masker, value: Json) -> Json {
-    match value {
-        Json::String(text) => masker.mask(&text).into(),
-        Json::Number(number) if masker.mask(&number.to_string()).contains(MASK) => MASK.into(),
-        Json::Array(items) => items.into_iter().map(|item| masked(masker, item)).collect(),
-        Json::Object(map) => {
-            map.into_iter().map(|(key, item)| (masker.mask(&key), masked(masker, item))).collect()
-        }
-        other => other,
     }
 }

@@ -54,6 +54,20 @@ fn has_secret_word(text: &str) -> bool {
     SECRET_WORDS.iter().any(|word| text.contains(word))
 }
 
+/// In an argument such as `authorization-mode=RBAC`, only the last word of the name says what the
+/// value is.
+fn may_have_secret(text: &str) -> bool {
+    text.split([' ', ',', '[', ']']).any(|word| match word.split_once('=') {
+        Some((_, "true" | "false")) => false,
+        Some((name, value)) => {
+            name.contains(['@', '?'])
+                || name.rsplit(['-', '_']).next().is_some_and(has_secret_word)
+                || may_have_secret(value)
+        }
+        None => has_secret_word(word),
+    })
+}
+
 /// Returns whether text of this form may be shown: always, only as a literal, or never (`None`).
 fn is_always_public(form: Form) -> Option<bool> {
     match form {
@@ -181,19 +195,35 @@ impl Splitter<'_> {
         let is_from_vault =
             self.inventory.outside.as_ref().is_some_and(|it| !it.vault_values_in(text).is_empty());
         let keys = part.name.rsplit(']').next().unwrap_or_default();
+        if text.len() > SHOWN_BYTES_MAX {
+            return false;
+        }
         let is_harmless = match (part.value, part.form.and_then(is_always_public)) {
             (Json::Bool(_), _) | (Json::Number(_), Some(true)) => true,
             (Json::Object(map), _) => map.is_empty(),
             (_, Some(true)) => part.is_literal || !self.has_secret,
             (Json::Number(_), _) | (_, Some(false)) => {
-                part.is_literal && !has_secret_word(keys) && !has_secret_word(text)
+                part.is_literal && !has_secret_word(keys) && !may_have_secret(text)
             }
             (_, None) => false,
         };
-        part.may_be_public
-            && is_harmless
-            && !is_from_vault
-            && text.len() <= SHOWN_BYTES_MAX
-            && !text.contains('\n')
+        part.may_be_public && is_harmless && !is_from_vault && !text.contains('\n')
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_argument_is_hidden_only_if_its_value_may_be_a_secret() {
+        let harmless =
+            "[authorization-mode=AlwaysAllow, anonymous-auth=true, max-token-expiration=24h]";
+        assert!(!may_have_secret(harmless));
+        for text in
+            ["[v=2, oidc-client-secret=a]", "url=https://a:b@c", "vpn=joinKey=a", "--token a"]
+        {
+            assert!(may_have_secret(text), "{text}");
+        }
     }
 }
