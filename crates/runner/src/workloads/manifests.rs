@@ -78,6 +78,7 @@ pub(super) async fn read_manifests(
             }
         }
         set.has_other_sources |= is_defined(engine, vars, "extra_manifests");
+        refuse_encrypted_extras(engine, vars)?;
     }
     set.empty_sources.extend(omissions(engine, servers, "manifests"));
     let for_values = |vars: &&Vars| match vars.get("charts") {
@@ -94,6 +95,24 @@ pub(super) async fn read_manifests(
     }
     check_unique(&set.manifests)?;
     Ok(set)
+}
+
+/// K3s applies the files of `extra_manifests` as they are, so a Secret would get the ciphertext as
+/// its value.
+fn refuse_encrypted_extras(engine: &Engine, vars: &Vars) -> Result<(), String> {
+    const NAME: &str = "extra_manifests";
+    // The task that copies the files reports those that cannot be found.
+    let names = list::<String>(engine, vars, NAME).map_or_default(|list| list.0);
+    let is_encrypted = |name: &String| {
+        let path = sources::find(engine, vars, NAME, name).ok();
+        path.and_then(|path| std::fs::read_to_string(path).ok())
+            .is_some_and(|text| sops::is_encrypted(&text))
+    };
+    names.into_iter().find(is_encrypted).map_or(Ok(()), |name| {
+        Err(format!(
+            "`{NAME}`: {name} is encrypted with SOPS; move it to `manifests`, which decrypts it"
+        ))
+    })
 }
 
 fn read_charts(
