@@ -29,7 +29,13 @@ pub(super) async fn refusals(
     let last_pods: Vec<_> = interruptions.iter().map(|it| it.pod).collect();
     let strict =
         interruptions.into_iter().map(|it| it.workload.uid).filter(|_| !drain.force).collect();
-    let mut refusals = webhooks::deadlocks(client, &last_pods).await.unwrap_or_default();
+    let mut refusals = webhooks::deadlocks(client, &last_pods).await.unwrap_or_else(|error| {
+        let problem = format!("cannot tell whether a webhook needs the pods of {node}: {error}");
+        vec![DrainObstacle::new(
+            problem,
+            "wait until the API lists the webhook configurations".to_owned(),
+        )]
+    });
     refusals.extend(admission::rejections(client, surroundings, &strict).await);
     refusals
 }

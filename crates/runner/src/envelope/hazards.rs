@@ -75,7 +75,8 @@ pub(super) async fn check(
     let restarting = plan.nodes.get("restart").filter(|_| is_whole && run.cluster.has_kubernetes());
     if let Some(restarting) = restarting {
         let mut ports = workloads.iter().flat_map(|it| it.ports.keys().chain(&it.local_ports));
-        let has_node_ports = ports.any(|it| it.ip().is_unspecified());
+        let is_unknown = applications.is_none() && run.cluster.has_working_api();
+        let has_node_ports = is_unknown || ports.any(|it| it.ip().is_unspecified());
         Box::pin(arguments::check(run, restarting, has_node_ports)).await?;
     }
     Ok(())

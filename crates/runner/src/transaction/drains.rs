@@ -160,7 +160,9 @@ async fn files_left_behind(
     for MovingHostPath { workload, path, places } in host_paths {
         let Some(own) = files(run, node, path).await.filter(|it| !it.is_empty()) else { continue };
         for place in places {
-            if files(run, place, path).await.is_some_and(|it| it.iter().all(|it| !own.contains(it)))
+            if files(run, place, path)
+                .await
+                .is_some_and(|there| own.iter().any(|name| !there.contains(name)))
             {
                 let obstacle = DrainObstacle::new(
                     format!(

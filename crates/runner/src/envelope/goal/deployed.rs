@@ -147,7 +147,9 @@ pub(in crate::envelope) async fn observe(
     let has_rollouts = !awaited.is_empty()
         || applications
             .as_ref()
-            .map_or(has_changed && run.cluster.has_kubernetes(), |it| !it.rollouts.is_empty());
+            .map_or(!run.context.options.check && run.cluster.has_kubernetes(), |it| {
+                !it.rollouts.is_empty()
+            });
     if has_rollouts || (has_changed && !before.is_empty()) {
         let hosts = run.hosts.iter().filter(|it| it.is_server() && !it.is_out).take(1);
         let hosts = hosts.map(|host| host.name().to_owned()).collect();
@@ -176,7 +178,15 @@ pub(in crate::envelope) async fn observe(
             scope.entries.extend(comparison.closed.into_iter().map(|(service, _)| service));
             finish_rollouts(run, envelope, &scope, &[]).await?;
         }
-        applications = api::applications(run).await.ok();
+        applications = match api::applications(run).await {
+            Ok(current) => Some(current),
+            Err(error) if applications.is_some() => {
+                report_unknown(run, &error, scope.is_binding)?;
+                None
+            }
+            // The wait for the rollouts has judged that.
+            Err(_) => None,
+        };
     }
     if let Some(applications) = &applications {
         warn_of_missed_edits(run, applications);
