@@ -60,15 +60,24 @@ async fn read_view(
     connector: &InventoryConnector,
 ) -> Result<(ClusterView, Vec<(String, String)>), Failure> {
     let (active, errors) = server::probe_servers(inventory, connector).await;
-    // Every server has the records, so those that may be unreachable are not waited for.
     let mut reachable = inventory.clone();
-    reachable.hosts.retain(|host| match &active {
-        Some(active) => host.name == active.host.name,
-        None => !errors
+    reachable.hosts.retain(|host| {
+        !errors
             .iter()
-            .any(|it| it.host == host.name && matches!(it.cause, ErrorCause::Connection(_))),
+            .any(|it| it.host == host.name && matches!(it.cause, ErrorCause::Connection(_)))
     });
-    for warning in operation::records(context, &reachable).await.unwrap_or_default().warnings {
+    let read_warnings =
+        async |hosts| operation::records(context, hosts).await.unwrap_or_default().warnings;
+    // Every server has the records, so those that may be unreachable are waited for only to confirm a
+    // warning: one server may have missed the end of a command.
+    let mut first = reachable.clone();
+    first.hosts.retain(|host| active.as_ref().is_none_or(|active| host.name == active.host.name));
+    let mut warnings = read_warnings(&first).await;
+    if active.is_some() && !warnings.is_empty() {
+        reachable.hosts.retain(|host| inventory.servers().any(|server| server.name == host.name));
+        warnings = read_warnings(&reachable).await;
+    }
+    for warning in warnings {
         context.warning(&format!("warning: {warning}"));
     }
     let Some(active) = active else {
