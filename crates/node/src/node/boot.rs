@@ -31,6 +31,12 @@ pub enum StartRefusal {
          ${{datadir}}/server/db to create a new cluster, or set --server to rejoin the cluster"
     )]
     Tombstone,
+    /// The only server of a cluster has lost its data.
+    #[error(
+        "the data directory has no cluster, and cluster-init is false: mount the disk with the data, \
+         or run `k3sup-rs restore`"
+    )]
+    DataMissing,
     /// There is no token to join with.
     #[error("token is required to join a cluster")]
     NoToken,
@@ -71,15 +77,16 @@ pub fn decide_start_mode(
         Some(identity) if !removed => Ok(ServerStartMode::Resume(identity)),
         Some(_) if joins => token().map(ServerStartMode::Rejoin),
         Some(_) => Err(StartRefusal::Tombstone),
-        None if joins && config.cluster_init => Err(StartRefusal::Both),
+        None if joins && config.cluster_init == Some(true) => Err(StartRefusal::Both),
         None if joins => token().map(ServerStartMode::Join),
+        None if config.cluster_init == Some(false) => Err(StartRefusal::DataMissing),
         None => {
             if let Some(text) = &config.node.token
                 && Token::parse(text.expose())?.ca_hash.is_some()
             {
                 return Err(StartRefusal::Pinned);
             }
-            Ok(ServerStartMode::Bootstrap { implicit: !config.cluster_init })
+            Ok(ServerStartMode::Bootstrap { implicit: config.cluster_init.is_none() })
         }
     }
 }
@@ -143,6 +150,7 @@ mod tests {
             (&[("cluster-init", "true")], Ok(ServerStartMode::Bootstrap { implicit: false })),
             (&[("token", "short")], Ok(ServerStartMode::Bootstrap { implicit: true })),
             (&[("cluster-init", "true"), ("token", FULL)], Err(StartRefusal::Pinned)),
+            (&[("cluster-init", "false")], Err(StartRefusal::DataMissing)),
             (&[server], Err(StartRefusal::NoToken)),
             (&[server, ("token", "short")], Err(TokenError::NoHash.into())),
             (&[server, ("token", FULL)], Ok(ServerStartMode::Join(full))),

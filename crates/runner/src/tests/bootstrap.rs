@@ -25,7 +25,9 @@ fn assert_up(stage: &TestCluster) {
     for host in world.hosts.values().filter(|host| host.role == Some(Role::Server)) {
         let bootstrap = host.files.iter().find(|(path, _)| path.ends_with("bootstrap.yaml"));
         let text = String::from_utf8_lossy(bootstrap.unwrap().1.content.as_ref().unwrap());
-        assert_eq!(text.contains("cluster-init: true"), servers == 1, "{text}");
+        let is_k3s = bootstrap.unwrap().0.contains("/k3s/");
+        assert_eq!(text.contains("cluster-init: true"), servers == 1 && is_k3s, "{text}");
+        assert_eq!(text.contains("cluster-init: false"), servers == 1 && !is_k3s, "{text}");
     }
     assert!(!world.quorum_lost);
 }

@@ -96,7 +96,9 @@ pub struct ServerConfig {
     /// The settings shared with agents.
     pub node: NodeConfig,
     /// Whether to create a new cluster.
-    pub cluster_init: bool,
+    ///
+    /// If it is not set, a server without `server` creates one too.
+    pub cluster_init: Option<bool>,
     /// Whether to become the only member of a new cluster with the current data, and then exit.
     pub cluster_reset: bool,
     /// The snapshot file to take the data from.
@@ -235,7 +237,7 @@ impl ServerConfig {
             reader.port("https-listen-port", k3sup_rs_core::limits::SUPERVISOR_PORT);
         let bundle = config_file.parent().unwrap_or(Path::new("/")).join("k3sup.yaml");
         let config = Self {
-            cluster_init: reader.switch("cluster-init"),
+            cluster_init: reader.optional_switch("cluster-init"),
             cluster_reset: reader.switch("cluster-reset"),
             cluster_reset_restore_path: reader.path("cluster-reset-restore-path"),
             agent_token: reader.secret("agent-token", "agent-token-file"),

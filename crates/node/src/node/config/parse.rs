@@ -168,6 +168,11 @@ impl<'a> ConfigValueReader<'a> {
         }
     }
 
+    /// Like [`Self::switch`], but tells `false` from a switch that is not set.
+    pub(super) fn optional_switch(&mut self, name: &str) -> Option<bool> {
+        self.last_value(name).is_some().then(|| self.switch(name))
+    }
+
     pub(super) fn port(&mut self, name: &str, default: u16) -> u16 {
         let Some(setting) = self.last_value(name) else { return default };
         let parsed = setting.text.expose().parse().ok().filter(|port| *port != 0);
