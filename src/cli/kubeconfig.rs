@@ -1,7 +1,6 @@
 //! `k3sup-rs kubeconfig`: fetches the admin credentials of a K3s cluster and merges them into the
 //! user's kubeconfig.
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::error::Failure;
@@ -18,9 +17,9 @@ Examples:
   k3sup-rs kubeconfig -i inventory.yaml --switch   merge and switch to the new context
   k3sup-rs kubeconfig -i inventory.yaml --print    print without merging
 
-An existing context gets the new address, CA and credentials. The file keeps its other entries,
-its mode, owner and links, but not its comments. The previous contents are backed up next to it,
-readable only by you.")]
+This cluster's context gets the new address, CA and credentials. The file keeps its other entries,
+its owner and links, but not its comments. If all users could read it, it becomes private. The
+previous contents are backed up next to it, readable only by you.")]
 pub(crate) struct Args {
     /// Cluster options
     #[command(flatten)]
@@ -52,23 +51,10 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let file = args.file.as_deref().or(config.inventory_file()).map(Path::to_string_lossy);
     let file = file.map_or_default(|it| format!(" --kubeconfig {}", shell_words::quote(&it)));
     let path = config.merge(args.file, args.switch)?;
-    warn_if_world_readable(&path);
     let name = shell_words::quote(&config.context_name);
     let option = if args.switch { String::new() } else { format!(" --context {name}") };
     output::line(&format!(
         "context {name} was saved in {}. To use it:\n  kubectl{file}{option} get nodes",
         path.display()
     ))
-}
-
-/// Warns if all users can read the kubeconfig at `path`, whose mode a merge keeps.
-pub(super) fn warn_if_world_readable(path: &Path) {
-    if path.metadata().is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
-        let path = path.to_string_lossy();
-        output::error(&format!(
-            "warning: {path} now has the cluster's administrator key, and all users can read it\n\
-             hint: chmod o-r {}",
-            shell_words::quote(&path)
-        ));
-    }
 }

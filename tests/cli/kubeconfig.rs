@@ -20,6 +20,7 @@ clusters:
   cluster:
     server: https://old
     certificate-authority: old.crt
+    certificate-authority-data: Q0E=
     proxy-url: socks5://192.0.2.9:1080
     extensions: [{name: mine, extension: {count: 1e3, text: "1e3", "on": off}}]
 contexts:
@@ -94,6 +95,21 @@ fn kubectl_reads_the_other_entries_as_before() {
     let before = view();
     merge_into(&project.path("config"), &fetched(), false).unwrap();
     assert_eq!(view(), before);
+}
+
+#[test]
+fn the_context_of_another_cluster_stays() {
+    let other = EXISTING.replace("Q0E=", "T1RIRVI=");
+    let project = Project::new(&[("config", &other)]);
+    let path = project.path("config");
+    let refusal = merge_into(&path, &fetched(), false).unwrap_err().to_string();
+    assert!(refusal.contains("at https://old") && refusal.contains("--context"), "{refusal}");
+    assert_eq!(std::fs::read_to_string(&path).unwrap(), other);
+
+    let renamed = serde_json::from_str(&fetched().to_string().replace("home", "new")).unwrap();
+    merge_into(&path, &renamed, false).unwrap();
+    let servers = [1, 2].map(|index| read(&path)["clusters"][index]["cluster"]["server"].clone());
+    assert_eq!(servers, ["https://old", "https://new:6443"]);
 }
 
 #[test]

@@ -31,7 +31,7 @@ pub enum ExitCode {
 }
 
 /// A fatal command error: a message, hints on what to do, and the exit code.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Failure {
     /// The process exit code.
     pub code: ExitCode,

@@ -5,7 +5,7 @@ mod merging;
 
 use serde_json::{Map, Value as Json, json};
 
-pub use self::merging::{merge, parse, split_among};
+pub use self::merging::{foreign_context, merge, parse, split_among};
 
 /// The fields of a cluster or user that are copied from a server. They contain only inline data.
 const INLINE_FIELDS: [&str; 6] = [

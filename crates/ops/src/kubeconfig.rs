@@ -41,20 +41,20 @@ pub struct Kubeconfig {
     /// The document, which contains the administrator's private key.
     pub document: Json,
     /// The file that the inventory names for it.
-    inventory_file: Option<PathBuf>,
+    inventory_file: Result<Option<PathBuf>, Failure>,
 }
 
 impl Kubeconfig {
     /// Returns the file in the inventory variable `kubeconfig`.
     pub fn inventory_file(&self) -> Option<&Path> {
-        self.inventory_file.as_deref()
+        self.inventory_file.as_ref().ok()?.as_deref()
     }
 
     /// Merges it into `file`, or else into the file that the inventory names or those that kubectl
     /// reads, and returns the file with the credentials.
     /// `switch` makes it the current context.
     pub fn merge(&self, file: Option<PathBuf>, switch: bool) -> Result<PathBuf, Failure> {
-        let named = file.or_else(|| self.inventory_file.clone());
+        let named = if file.is_some() { file } else { self.inventory_file.clone()? };
         let paths = named.map_or_else(files::kubectl_files, |path| Ok(vec![path]))?;
         merge_into_list(&paths, &self.document, switch)
     }
@@ -173,10 +173,17 @@ fn connection_address(host: &Host) -> String {
 }
 
 /// Returns the file in the inventory variable `kubeconfig`, as in k3s-ansible.
-fn inventory_kubeconfig_path(inventory: &Inventory) -> Option<PathBuf> {
-    let server = inventory.servers().next()?;
-    let file = settings::eval_host_var(&Engine::new(), &server.vars, "kubeconfig")?;
-    Some(expand_home(&file))
+fn inventory_kubeconfig_path(inventory: &Inventory) -> Result<Option<PathBuf>, Failure> {
+    let Some(server) = inventory.servers().find(|server| server.vars.get("kubeconfig").is_some())
+    else {
+        return Ok(None);
+    };
+    let file =
+        Engine::new().evaluate(&"{{ kubeconfig }}".into(), &server.vars).map_err(|error| {
+            Failure::new(ExitCode::BadInput, format!("`kubeconfig` names no file: {error}"))
+                .hint("correct it in the inventory, or name a file with the option --file of `kubeconfig`")
+        })?;
+    Ok(file.value.as_str().filter(|file| !file.is_empty()).map(expand_home))
 }
 
 /// Serializes a kubeconfig as YAML.
@@ -213,7 +220,7 @@ fn save(inventory: &Inventory, config: &Json) -> Result<PathBuf, Failure> {
     let path = cluster_state::private_directory(&inventory.cluster_name)?.join("kubeconfig");
     write_private(&path, to_yaml(config)?.as_bytes())
         .map_err(|error| cluster_state::io_failure(&path, &error))?;
-    if let Some(inventory_file) = inventory_kubeconfig_path(inventory) {
+    if let Some(inventory_file) = inventory_kubeconfig_path(inventory)? {
         merge_into(&inventory_file, config, false)?;
     }
     Ok(path)
@@ -253,7 +260,17 @@ mod tests {
     }
 
     #[test]
-    fn merge_keeps_the_mode_and_a_private_backup() {
+    fn a_file_that_cannot_be_named_is_not_replaced_by_the_default_one() {
+        let path = |value: &str| {
+            let text = format!("servers: {{hosts: {{s1: {{kubeconfig: '{value}', base: /a}}}}}}");
+            inventory_kubeconfig_path(&inventory_of(&text))
+        };
+        assert_eq!(path("{{ base }}/config").unwrap(), Some("/a/config".into()));
+        assert!(path("{{ elsewhere }}/config").unwrap_err().message.contains("`elsewhere`"));
+    }
+
+    #[test]
+    fn a_merge_leaves_only_private_files() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kube/config");
         let config = |name: &str| {
@@ -267,8 +284,7 @@ mod tests {
         let names: Vec<_> = std::fs::read_dir(path.parent().unwrap()).unwrap().flatten().collect();
         assert_eq!(names.len(), 2, "one backup: {names:?}");
         for file in &names {
-            let mode = if file.path() == path { 0o644 } else { 0o600 };
-            assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, mode);
+            assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         }
         let text = std::fs::read_to_string(&path).unwrap();
         assert!(text.contains("name: a") && text.contains("current-context: b"), "{text}");

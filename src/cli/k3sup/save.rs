@@ -45,7 +45,6 @@ impl KubeconfigSaveArgs {
             std::path::absolute(&self.local_path).unwrap_or_else(|_| self.local_path.clone());
         if self.merge {
             kubeconfig::merge_into(&path, &config, false)?;
-            crate::cli::kubeconfig::warn_if_world_readable(&path);
         } else {
             kubeconfig::replace(&path, &config)?;
         }

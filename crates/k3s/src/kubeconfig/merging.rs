@@ -179,20 +179,33 @@ fn is_taken(files: &[Json], new: &Json, key: &str, name: &Json) -> bool {
     let all = |list| files.iter().flat_map(move |file| entries(file, list));
     let find = |list, name: Option<&Json>| all(list).find(|it| it.get("name") == name);
     let uses_name = |context: &Json| context.pointer(&format!("/context/{key}")) == Some(name);
-    // The context of an earlier merge is renewed, even if its cluster was created again.
     let own = find("contexts", new.pointer("/contexts/0/name")).filter(|it| uses_name(it));
     let is_of_other_cluster = |context: &Json| {
         let used = context.pointer("/context/cluster");
-        let differs = |cluster: &Json| {
-            ["server", "certificate-authority-data"].iter().all(|setting| {
-                cluster.pointer(&format!("/cluster/{setting}"))
-                    != new.pointer(&format!("/clusters/0/cluster/{setting}"))
-            })
-        };
         own.is_none_or(|own| own.pointer("/context/cluster") != used)
-            && find("clusters", used).is_some_and(differs)
+            && find("clusters", used).is_some_and(|cluster| is_other_cluster(cluster, new))
     };
     all("contexts").any(|context| uses_name(context) && is_of_other_cluster(context))
+}
+
+/// Returns the name and the server of the context in `files` that has the name of the one in `new`,
+/// if it leads to another cluster.
+pub fn foreign_context<'a>(files: &'a [Json], new: &Json) -> Option<(&'a str, &'a str)> {
+    let find = |list, name: Option<&Json>| {
+        files.iter().flat_map(|file| entries(file, list)).find(|entry| entry.get("name") == name)
+    };
+    let context = find("contexts", new.pointer("/contexts/0/name"))?;
+    let cluster = find("clusters", context.pointer("/context/cluster"))?;
+    let names = (context.get("name")?.as_str()?, cluster.pointer("/cluster/server")?.as_str()?);
+    is_other_cluster(cluster, new).then_some(names)
+}
+
+/// A cluster that was created again keeps its address, and one that has moved keeps its CA.
+fn is_other_cluster(cluster: &Json, new: &Json) -> bool {
+    ["server", "certificate-authority-data"].iter().all(|setting| {
+        cluster.pointer(&format!("/cluster/{setting}"))
+            != new.pointer(&format!("/clusters/0/cluster/{setting}"))
+    })
 }
 
 fn entries<'a>(config: &'a Json, list: &str) -> impl Iterator<Item = &'a Json> + use<'a> {

@@ -1,18 +1,22 @@
 //! Updates the user's kubeconfig files.
 
-use std::fs::OpenOptions;
+use std::fs::{OpenOptions, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files::write_private;
 use k3sup_rs_core::{fs, yaml};
-use k3sup_rs_k3s::kubeconfig::{merge, parse, split_among};
+use k3sup_rs_k3s::kubeconfig::{foreign_context, merge, parse, split_among};
 use serde_json::Value as Json;
 
 use super::to_yaml;
 use crate::journal;
+
+const OTHER_USERS: u32 = 0o007;
+const GROUP: u32 = 0o070;
 
 /// Returns the files that kubectl reads: those in `KUBECONFIG`, else `~/.kube/config`.
 pub(super) fn kubectl_files() -> Result<Vec<PathBuf>, Failure> {
@@ -38,6 +42,14 @@ pub fn merge_into(path: &Path, config: &Json, switch: bool) -> Result<(), Failur
 pub fn merge_into_list(paths: &[PathBuf], config: &Json, switch: bool) -> Result<PathBuf, Failure> {
     let files: Result<Vec<_>, _> = paths.iter().map(|path| read(path)).collect();
     let (contents, documents): (Vec<_>, Vec<_>) = files?.into_iter().unzip();
+    if let Some((context, server)) = foreign_context(&documents, config) {
+        let message = format!("the context {context} belongs to another cluster, at {server}");
+        let delete = format!("run `kubectl config delete-context {}`", shell_words::quote(context));
+        return Err(Refusal::new(message, Remedy::again_with("--context NAME").to("keep both"))
+            .or(Remedy::manual(delete).then_again().when("that cluster no longer exists"))
+            .nothing_changed()
+            .into());
+    }
     let mut credentials_file = None;
     let mut updates = Vec::new();
     let parts = split_among(&documents, config, switch);
@@ -88,11 +100,16 @@ fn read(path: &Path) -> Result<(Option<Vec<u8>>, Json), Failure> {
 }
 
 /// Writes the file in place, as kubectl does, because a new file would lose the mode, owner, ACL and
-/// links. The backup of `old` is on disk first.
+/// links. The backup of `old` is on disk first. A file that was open to everybody becomes private,
+/// but one that is shared with a group on purpose stays so.
 fn write(path: &Path, old: Option<&[u8]>, new: &[u8]) -> io::Result<()> {
     fs::create_private_dir(fs::parent(path))?;
     let file =
         OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)?;
+    let mode = file.metadata()?.permissions().mode();
+    if mode & OTHER_USERS != 0 {
+        file.set_permissions(Permissions::from_mode(mode & !OTHER_USERS & !GROUP))?;
+    }
     if let Some(old) = old {
         back_up(path, old)?;
     }

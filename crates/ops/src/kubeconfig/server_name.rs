@@ -1,4 +1,4 @@
-//! Makes a kubeconfig work with an address that K3s's certificate lacks, such as a DNS name or the
+//! Makes a kubeconfig work with an address that the servers' certificate lacks, such as a DNS name or the
 //! public address of a NAT gateway.
 //!
 //! K3s certifies only the configured names and the addresses of its nodes
@@ -10,19 +10,22 @@ use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::Value as Json;
 
-/// A name that every server's certificate has (`pkg/cluster/https.go`).
-const ALWAYS_CERTIFIED: &str = "kubernetes";
+/// A name that the certificate of every K3s server has (`pkg/cluster/https.go`).
+const CERTIFIED_BY_K3S: &str = "kubernetes";
+
+/// The same for the built-in node, whose certificate lacks the names of the API's Service.
+const CERTIFIED_BY_BUILT_IN: &str = "localhost";
 
 /// The inventory's names for the certificate. The facts of an adopted server lack them.
 const INVENTORY_NAMES: &str = "[tls_san | default([]), api_endpoint | default([]), \
-    loadbalancer_address | default([]), (config | default({}))['tls-san'] | default([])] \
+    loadbalancer_address | default([]), api_vip | default([]), node_ip | default([]), \
+    (config | default({}))['tls-san'] | default([])] \
     | flatten | join(',')";
 
-/// Sets `tls-server-name` in `kubeconfig`, if `host` runs K3s with a certificate that may not match
-/// `url`.
+/// Sets `tls-server-name` in `kubeconfig`, if the certificate of `host` may not match `url`.
 pub(super) fn set_if_needed(kubeconfig: &mut Json, url: &str, host: &Host, facts: &Facts) {
-    let Some(installed) = facts.k3s.iter().find(|installed| installed.is_server) else { return };
-    let setting = |name: &str| installed.settings.get(name).map(|values| values.join(","));
+    let k3s = facts.k3s.iter().find(|installed| installed.is_server);
+    let setting = |name: &str| k3s?.settings.get(name).map(|values| values.join(","));
     let lists = [
         Some("localhost,127.0.0.1,::1".to_owned()),
         setting("tls-san"),
@@ -36,6 +39,7 @@ pub(super) fn set_if_needed(kubeconfig: &mut Json, url: &str, host: &Host, facts
         && !names.any(|name| name.eq_ignore_ascii_case(address.trim_matches(['[', ']'])))
         && let Some(Json::Object(cluster)) = kubeconfig.pointer_mut("/clusters/0/cluster")
     {
-        cluster.insert("tls-server-name".to_owned(), ALWAYS_CERTIFIED.into());
+        let name = if k3s.is_some() { CERTIFIED_BY_K3S } else { CERTIFIED_BY_BUILT_IN };
+        cluster.insert("tls-server-name".to_owned(), name.into());
     }
 }
