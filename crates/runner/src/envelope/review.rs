@@ -11,7 +11,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::RunState as _;
 use serde_json::json;
 
-use super::applied::{AppliedRecord, Creation, Difference, DigestKey, Input, Slip, SlipSearch};
+use super::applied::{AppliedRecord, Difference, DigestKey, Input, Slip, SlipSearch, Target};
 use super::consent::{self, Risk};
 use super::forecast::{Forecast, expiring_snapshots, forecast};
 use super::git::Commit;
@@ -67,7 +67,9 @@ pub(super) async fn review(
     for name in run.fleet.extra.keys().filter(is_drain_setting) {
         current.take_setting(&previous, name);
     }
-    let creation = (playbook.is_some() && installed.is_empty()).then(|| creation(run));
+    // Without a record, nothing tells which inputs of a running cluster are new.
+    let is_comparable = installed.is_empty() || !previous.hosts.is_empty();
+    let target = (playbook.is_some() && is_comparable).then(|| target(run, installed.is_empty()));
     let difference = Difference::new(&previous, &current);
     plan.settings = difference.settings(run.fleet.distribution);
     plan.omit_explained_drift();
@@ -92,7 +94,7 @@ pub(super) async fn review(
     stop_at_slips(
         run,
         envelope,
-        &find_slips(run, &difference, losses, plan.is_destructive, creation),
+        &find_slips(run, &difference, losses, plan.is_destructive, target),
         &previous,
     )?;
     let (nodes, others): (Vec<_>, Vec<_>) =
@@ -263,7 +265,7 @@ async fn add_effects(run: &mut Run<'_>, plan: &mut ChangePlan) {
     }
 }
 
-fn creation(run: &Run<'_>) -> Creation {
+fn target(run: &Run<'_>, is_new: bool) -> Target {
     let is_blank = |var: &Var| {
         let (Var::Plain(value) | Var::Template(value)) = var else { return false };
         [json!(null), json!(""), json!([]), json!({})].contains(value)
@@ -271,7 +273,8 @@ fn creation(run: &Run<'_>) -> Creation {
     let variables = run.fleet.hosts.iter().flat_map(|host| host.vars.iter());
     let blank = variables.filter(|(_, var)| is_blank(var)).map(|(name, _)| name.to_string());
     let idle_hosts = run.fleet.hosts.iter().filter(|host| host.role.is_none());
-    Creation {
+    Target {
+        is_new,
         has_kubernetes: run.cluster.has_kubernetes(),
         blank_variables: blank.collect(),
         idle_groups: idle_hosts.flat_map(|host| host.groups.iter().cloned()).collect(),
@@ -283,7 +286,7 @@ fn find_slips(
     difference: &Difference<'_>,
     unrecorded_losses: Vec<String>,
     is_destructive: bool,
-    creation: Option<Creation>,
+    target: Option<Target>,
 ) -> BTreeSet<Slip> {
     let is_used_by_project = &|name: &str| project::reads_variable(&run.fleet.directory, name);
     SlipSearch {
@@ -292,7 +295,7 @@ fn find_slips(
         is_used_by_project,
         unrecorded_losses,
         is_destructive,
-        creation,
+        target,
     }
     .find()
 }
@@ -330,20 +333,27 @@ fn stop_at_older_checkout(
     current: &AppliedRecord,
     plan: &ChangePlan,
 ) -> Result<(), Failure> {
-    let Some((commit, applied)) = current.commit.as_ref().zip(previous.commit.as_ref()) else {
+    let Some(applied) = previous.commit.as_ref().filter(|_| !plan.is_empty()) else {
         return Ok(());
     };
-    if plan.is_empty() || !commit.is_older_than(applied, &run.fleet.directory) {
-        return Ok(());
-    }
+    let (subject, update) = match &current.commit {
+        Some(commit) if !commit.is_older_than(applied, &run.fleet.directory) => return Ok(()),
+        Some(commit) => (
+            format!("this checkout ({commit}) is"),
+            "update the checkout, for example with `git pull`",
+        ),
+        None => (
+            "this directory has no Git commit, so it may be".to_owned(),
+            "change to a current checkout of the inventory",
+        ),
+    };
     let message = format!(
-        "this checkout ({commit}) is older than the commit {applied} that {} applied at {}, and \
-         reverts it: {}",
+        "{subject} older than the commit {applied} that {} applied at {}, and reverts it: {}",
         previous.by,
         format_time(previous.unix_s),
         list(&plan.lines())
     );
-    let update = Remedy::manual("update the checkout, for example with `git pull`").then_again();
+    let update = Remedy::manual(update).then_again();
     let refusal = Refusal::new(run.context.masker.mask(&message), update);
     consent::require(run, envelope, Risk::OlderCheckout, refusal)
 }

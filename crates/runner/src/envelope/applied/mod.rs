@@ -10,7 +10,7 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use k3sup_rs_ansible::inventory::variables::{InputKind, InventoryInput};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
-pub(super) use slips::{Creation, Slip, SlipSearch};
+pub(super) use slips::{Slip, SlipSearch, Target};
 
 use super::git::Commit;
 

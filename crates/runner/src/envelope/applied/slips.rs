@@ -45,12 +45,14 @@ pub(in crate::envelope) struct SlipSearch<'a> {
     pub(in crate::envelope) unrecorded_losses: Vec<String>,
     /// Whether applying the earlier inventory would not undo the run.
     pub(in crate::envelope) is_destructive: bool,
-    /// The cluster that the run creates, if it does.
-    pub(in crate::envelope) creation: Option<Creation>,
+    /// Set if the run is about to apply new inputs.
+    pub(in crate::envelope) target: Option<Target>,
 }
 
-/// A cluster that does not exist yet.
-pub(in crate::envelope) struct Creation {
+/// The cluster that `up` builds.
+pub(in crate::envelope) struct Target {
+    /// Whether it does not exist yet, so that all inputs are new.
+    pub(in crate::envelope) is_new: bool,
     pub(in crate::envelope) has_kubernetes: bool,
     /// The variables that are set to nothing, as in inventories that list all that they know.
     pub(in crate::envelope) blank_variables: BTreeSet<String>,
@@ -58,7 +60,7 @@ pub(in crate::envelope) struct Creation {
     pub(in crate::envelope) idle_groups: BTreeSet<String>,
 }
 
-impl Creation {
+impl Target {
     /// Finds the groups whose hosts the cluster would lack because of a misspelt name.
     fn misspelt_groups(&self) -> impl Iterator<Item = Slip> {
         self.idle_groups.iter().filter_map(|group| {
@@ -83,14 +85,19 @@ impl SlipSearch<'_> {
         }
         slips.extend(self.difference.current.inputs.iter().filter_map(|it| self.lost_value(it)));
         slips.extend(self.without_record());
-        if let Some(creation) = &self.creation {
-            let unused = self.difference.current.of_kind(InputKind::Unused);
-            slips.extend(unused.filter_map(|input| self.without_effect(input, creation)));
-            slips.extend(creation.misspelt_groups());
-            let settings = self.difference.current.of_kind(InputKind::Setting);
-            slips.extend(settings.filter_map(misspelt_value));
-            let unreached = self.difference.current.of_kind(InputKind::Unreached);
-            slips.extend(unreached.filter_map(|input| self.beside_vars(input)));
+        if let Some(target) = &self.target {
+            let Difference { previous, current, .. } = self.difference;
+            let was_applied = |input: &Input| {
+                let is_same = |old: &Input| old.name == input.name && old.value == input.value;
+                !target.is_new && previous.of_kind(input.kind).any(is_same)
+            };
+            let added = |kind| current.of_kind(kind).filter(|input| !was_applied(input));
+            slips.extend(
+                added(InputKind::Unused).filter_map(|input| self.without_effect(input, target)),
+            );
+            slips.extend(added(InputKind::Setting).filter_map(misspelt_value));
+            slips.extend(added(InputKind::Unreached).filter_map(|input| self.beside_vars(input)));
+            slips.extend(target.misspelt_groups().filter(|_| target.is_new));
         }
         slips
     }
@@ -311,7 +318,7 @@ impl SlipSearch<'_> {
     }
 
     /// Returns the slip if the new cluster would be another one with the unused variable `input`.
-    fn without_effect(&self, input: &Input, creation: &Creation) -> Option<Slip> {
+    fn without_effect(&self, input: &Input, target: &Target) -> Option<Slip> {
         let name = input.name.as_str();
         // One inventory may have the releases of both distributions, and choose with `distribution`.
         let is_alternative = ["k3s_", "kubernetes_"].iter().any(|it| name.starts_with(it))
@@ -319,10 +326,10 @@ impl SlipSearch<'_> {
             && ["kubernetes_version", "k3s_version", "k3s_channel", "k3s_binary", "k3s_bin_dir"]
                 .iter()
                 .any(|it| self.is_set(it));
-        let ignored = ignoring_cause(name, self.distribution, creation.has_kubernetes);
+        let ignored = ignoring_cause(name, self.distribution, target.has_kubernetes);
         let (evidence, hint) = if let Some(cause) = ignored.filter(|_| !is_alternative) {
             (
-                format!("the new cluster would ignore `{name}`: {cause}"),
+                format!("the cluster would ignore `{name}`: {cause}"),
                 "add what the setting needs, or delete the setting",
             )
         } else {
@@ -336,7 +343,7 @@ impl SlipSearch<'_> {
             (format!("nothing uses `{name}`, which may be meant as `{meant}`"), CHECK_SPELLING)
         };
         let is_deliberate =
-            creation.blank_variables.contains(name) || (self.is_used_by_project)(name);
+            target.blank_variables.contains(name) || (self.is_used_by_project)(name);
         (!is_deliberate).then(|| slip(input, &evidence, hint))
     }
 

@@ -201,11 +201,12 @@ fn deliberate_edits_need_no_flag() {
 #[test]
 fn a_run_on_some_hosts_does_not_hide_a_slip_from_the_others() {
     let mut project = cluster(SNAPSHOT);
-    project.edit(SITE, "snapshot", "snapshto");
+    // A name that is close to a setting's would stop the first run too.
+    project.edit(SITE, "snapshot", "archive");
     project.options.limit = Some("agents".to_owned());
     project.up().unwrap();
     project.options.limit = None;
-    project.assert_refused("`snapshto` is new");
+    project.assert_refused("`archive` is new");
 }
 
 #[test]
