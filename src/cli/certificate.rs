@@ -10,7 +10,7 @@ use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 use k3sup_rs_ops::certificate::{self, CaRotation, RotateCaRequest};
 use k3sup_rs_ops::local_node::LocalNode;
 
-use super::options::{InventoryArgs, VerificationArgs};
+use super::options::{InventoryArgs, SafetySnapshotArgs, VerificationArgs};
 use super::output;
 use super::playbook::RunArgs;
 
@@ -89,6 +89,8 @@ pub(crate) struct RotateCa {
     node: LocalNodeArgs,
     #[command(flatten)]
     verification: VerificationArgs,
+    #[command(flatten)]
+    safety: SafetySnapshotArgs,
 }
 
 /// Options that select the local node instead of an inventory.
@@ -184,7 +186,12 @@ async fn rotate_ca(args: RotateCa) -> Result<(), Failure> {
         ca_dir: args.path,
         service_account_key: args.service_account_key,
     };
-    match certificate::rotate_ca(&args.run.context_with(&[&args.verification]), &request).await? {
+    match certificate::rotate_ca(
+        &args.run.context_with(&[&args.verification, &args.safety]),
+        &request,
+    )
+    .await?
+    {
         CaRotation::StoppedAfterTrust => output::advice(
             args.run.output,
             "Distribute the updated ca.crt to all clients, then run this command again \

@@ -4,7 +4,7 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_ops::Preflight;
 use k3sup_rs_ops::membership::{ReplaceRequest, Replacement, replace};
 
-use super::options::{DrainArgs, ReviewArgs, VerificationArgs};
+use super::options::{DrainArgs, ReviewArgs, SafetySnapshotArgs, VerificationArgs};
 use super::playbook::RunArgs;
 use super::remove::{REJOIN_WARNING, print_inventory_edit};
 
@@ -42,6 +42,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     verification: VerificationArgs,
     #[command(flatten)]
+    safety: SafetySnapshotArgs,
+    #[command(flatten)]
     drain: DrainArgs,
 }
 
@@ -49,9 +51,11 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let preflight = Preflight { skip: args.skip_preflight, force: args.force };
     let request = ReplaceRequest { node: args.node, with: args.with, preflight };
-    let outcome =
-        replace(&args.run.context_with(&[&args.review, &args.verification, &args.drain]), &request)
-            .await?;
+    let outcome = replace(
+        &args.run.context_with(&[&args.review, &args.verification, &args.safety, &args.drain]),
+        &request,
+    )
+    .await?;
     let node = request.node;
     let (heading, advice) = match outcome.replacement {
         Replacement::SameHost => return Ok(()),

@@ -5,7 +5,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ops::restore::{self, RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
 use serde_json::json;
 
-use super::options::ReviewArgs;
+use super::options::{ReviewArgs, SafetySnapshotArgs};
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 use super::snapshot::BundleKey;
@@ -63,6 +63,8 @@ pub(crate) struct Args {
     pub(crate) run: RunArgs,
     #[command(flatten)]
     review: ReviewArgs,
+    #[command(flatten)]
+    safety: SafetySnapshotArgs,
 }
 
 /// Arguments of `recover`.
@@ -94,11 +96,11 @@ pub(crate) struct RecoverArgs {
 /// Runs `k3sup-rs restore`.
 pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let snapshot = args.operand.or(args.snapshot).unwrap_or_default();
+    let context = args.run.context_with(&[&args.review, &args.safety]);
     if args.objects.is_given() {
-        return args.objects.restore(snapshot, args.key, &args.run).await;
+        return args.objects.restore(snapshot, args.key, &args.run, &context).await;
     }
     args.objects.refuse_token_file()?;
-    let context = args.run.context_with(&[&args.review]);
     let outcome = if args.rollback {
         restore::rollback(&context, &args.leave_out).await?
     } else if args.resume {

@@ -8,7 +8,7 @@ use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 use k3sup_rs_ops::local_node::LocalNode;
 use k3sup_rs_ops::secrets_encrypt;
 
-use super::options::VerificationArgs;
+use super::options::{SafetySnapshotArgs, VerificationArgs};
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 use super::target::Target;
@@ -63,6 +63,8 @@ pub(crate) struct Change {
     server: Option<String>,
     #[command(flatten)]
     verification: VerificationArgs,
+    #[command(flatten)]
+    safety: SafetySnapshotArgs,
 }
 
 /// A step that the playbooks take on a server.
@@ -83,10 +85,14 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
             run_locally(args, stage).await
         }
         Command::Enable(args) => {
-            secrets_encrypt::enable(&args.run.context_with(&[&args.verification])).await
+            secrets_encrypt::enable(&args.run.context_with(&[&args.verification, &args.safety]))
+                .await
         }
         Command::RotateKeys(args) => {
-            secrets_encrypt::rotate_keys(&args.run.context_with(&[&args.verification])).await
+            secrets_encrypt::rotate_keys(
+                &args.run.context_with(&[&args.verification, &args.safety]),
+            )
+            .await
         }
     }
 }

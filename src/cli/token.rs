@@ -116,7 +116,7 @@ fn piped_or_generated() -> Result<Secret, Failure> {
         read.map_err(|error| token_error(error.to_string()))?;
     }
     let text = zeroize::Zeroizing::new(text);
-    match text.trim() {
+    match text.trim_prefix('\u{feff}').trim() {
         "" => generate_password().map_err(|error| token_error(error.to_string())),
         token => Ok(Secret::new(token)),
     }

@@ -7,7 +7,7 @@ use k3sup_rs_ops::up::{ClientCredentials, UpOutcome, up};
 use k3sup_rs_ops::{Preflight, kubernetes};
 
 use super::bundle;
-use super::options::{DrainForceArgs, ReviewArgs, VerificationArgs};
+use super::options::{DrainForceArgs, ReviewArgs, SafetySnapshotArgs, VerificationArgs};
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 
@@ -49,6 +49,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     verification: VerificationArgs,
     #[command(flatten)]
+    safety: SafetySnapshotArgs,
+    #[command(flatten)]
     drain: DrainForceArgs,
 }
 
@@ -56,7 +58,8 @@ pub(crate) struct Args {
 pub(crate) async fn run(mut args: Args) -> Result<(), Failure> {
     args.run.preflight = Preflight { skip: args.skip_preflight, force: args.force };
     args.run.quiet = args.quiet;
-    let mut context = args.run.context_with(&[&args.review, &args.verification, &args.drain]);
+    let mut context =
+        args.run.context_with(&[&args.review, &args.verification, &args.safety, &args.drain]);
     context.options.allow_empty_cluster = args.allow_empty_cluster;
     context.options.from_cluster = args.from_cluster;
     let UpOutcome { inventory, credentials } = up(&context).await?;

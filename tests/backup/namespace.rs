@@ -89,6 +89,10 @@ fn an_interrupted_copy_is_completed(lab: &Lab, restore: &str) {
     let unfinished =
         "get ns,secrets,cm,sa,deploy,widgets -A -l k3sup-rs/restore-unfinished -o name";
     assert_eq!(lab.kubectl(unfinished), "");
+    let replicas = "-n copy get deploy -o jsonpath={.items[0].spec.replicas}";
+    assert_eq!(lab.kubectl(replicas), "0");
+    lab.exits(0, &format!("{copy} --live --overwrite --only deployments"));
+    assert_ne!(lab.kubectl(replicas), "0");
     let owner = &lab.get("-n copy secret generated")["metadata"]["ownerReferences"][0];
     assert_eq!(owner["uid"], lab.get("-n copy widget big")["metadata"]["uid"]);
     let subjects = &lab.get("-n copy rolebinding reader")["subjects"];

@@ -70,16 +70,25 @@ fn another_operator_sees_the_changes() {
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
 fn up_creates_no_empty_cluster_by_itself() {
-    const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
-    let lab = Lab::new(3, 0);
+    boot_without_data(&["server1", "server2", "server3"]);
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn an_only_server_creates_no_empty_cluster_by_itself() {
+    boot_without_data(&["server1"]);
+}
+
+fn boot_without_data(servers: &[&'static str]) {
+    let lab = Lab::new(servers.len(), 0);
     let data = |host| lab.host_dir(host).join("var/lib/k3sup");
     let disk = |host| lab.dir.path().join(host);
     let boot_without_disks = || {
-        lab.ok(["lab", "stop"].into_iter().chain(SERVERS));
-        for host in SERVERS {
+        lab.ok(["lab", "stop"].into_iter().chain(servers.iter().copied()));
+        for &host in servers {
             std::fs::rename(data(host), disk(host)).unwrap();
         }
-        lab.ok(["lab", "start"].into_iter().chain(SERVERS));
+        lab.ok(["lab", "start"].into_iter().chain(servers.iter().copied()));
     };
     let orders = || wait_for("a read", || Store::of(&lab, &[1]).get("orders", false).ok());
     lab.up(&[]);
@@ -90,7 +99,7 @@ fn up_creates_no_empty_cluster_by_itself() {
     let refusal = lab.refused("up", &[], 6);
     assert!(refusal.contains("run `k3sup-rs stop") && refusal.contains("`k3sup-rs start"));
     lab.operate_ok(&["stop"]);
-    for host in SERVERS {
+    for &host in servers {
         std::fs::remove_dir_all(data(host)).ok();
         std::fs::rename(disk(host), data(host)).unwrap();
     }
@@ -126,7 +135,59 @@ fn up_reverts_no_commit_by_itself() {
 
     git("checkout -q HEAD~");
     assert!(lab.refused("up", &[], 6).contains("add --allow-older-checkout"));
+    // This is what `git archive` gives a CI job.
+    let (repository, aside) = (lab.dir.path().join(".git"), lab.dir.path().join("aside"));
+    std::fs::rename(&repository, &aside).unwrap();
+    assert!(lab.refused("up", &[], 6).contains("has no Git commit"));
+    std::fs::rename(aside, repository).unwrap();
     assert_eq!(access(), "staff");
     lab.up(&["--allow-older-checkout"]);
     assert_eq!(access(), "everyone");
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn the_exit_code_is_the_result() {
+    let lab = Lab::new(1, 0);
+    assert!(lab.refused("stop", &[], 5).contains("no cluster to stop"));
+    let unread = |args: &[&str]| {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let mut command = lab.command([args, &["-i", lab.inventory_path()]].concat());
+        command.stdout(writer).status().unwrap().code()
+    };
+    assert_eq!(unread(&["up"]), Some(0));
+    wait_for("a write", || Store::of(&lab, &[1]).put("orders", "saved").ok());
+    assert_eq!(unread(&["snapshot", "save"]), Some(0));
+    wait_for("a write", || Store::of(&lab, &[1]).put("orders", "later").ok());
+    assert_eq!(unread(&["restore", "latest", "--yes"]), Some(0));
+    let orders = wait_for("a read", || Store::of(&lab, &[1]).get("orders", false).ok());
+    assert_eq!(orders.as_deref(), Some("saved"));
+    assert_eq!(unread(&["exec", "-m", "fail"]), Some(2));
+    assert_eq!(unread(&["status", "--watch"]), Some(0));
+
+    let output = lab.run(["exec", "-i", lab.inventory_path(), "--", "seq 100000; exit 3"]);
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8(output.stdout).unwrap().contains("99999\n"));
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn a_running_cluster_refuses_a_new_misspelt_setting() {
+    let lab = Lab::new(1, 0);
+    lab.up(&[]);
+    lab.add_vars("    snapshots: {retention: 30}\n");
+    assert!(lab.refused("up", &[], 6).contains("may be meant as `snapshot`"));
+    lab.up(&["--accept-inventory"]);
+    lab.up(&[]);
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn a_replaced_first_server_leaves_nothing_unfinished() {
+    let lab = Lab::new(3, 0);
+    lab.up(&[]);
+    lab.operate_ok(&["replace", "server1"]);
+    let status = shown(&lab.run(["status", "-i", lab.inventory_path()]));
+    assert!(!status.contains("unfinished"), "{status}");
 }

@@ -166,7 +166,7 @@ fn a_restore_without_its_snapshot_says_where_it_searched() {
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn latest_names_the_damaged_snapshot_that_it_skips() {
+fn latest_never_stands_for_an_older_snapshot() {
     let lab = Lab::new(1, 0);
     lab.up(&[]);
     snapshot_ok(&lab, &["save", "--name", "older"]);
@@ -182,10 +182,89 @@ fn latest_names_the_damaged_snapshot_that_it_skips() {
 
     std::fs::write(&file, "").unwrap();
     let fetched = shown(&snapshot(&lab, &["fetch", "latest", "--file", "x.snap", "--plain"]));
-    for printed in [fetched, lab.refused("restore", &["latest", "--check"], 7)] {
-        assert!(printed.contains("warning: `latest` selects older-server1-"), "{printed}");
+    let older = listed(&lab).iter().map(name_of).find(|it| it.starts_with("older")).unwrap();
+    for printed in [fetched, lab.refused("restore", &["latest"], 6)] {
+        assert!(printed.contains(&format!("name {older} instead of `latest`")), "{printed}");
         assert!(printed.contains(&format!("the newer {newer} cannot be used")), "{printed}");
     }
+    assert!(!lab.dir.path().join("x.snap").exists());
+    snapshot_ok(&lab, &["fetch", &older, "--file", "x.snap", "--plain"]);
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn damage_is_remembered_and_costs_no_intact_snapshot() {
+    let lab = Lab::new(1, 0);
+    lab.up(&[]);
+    for _ in 0..3 {
+        snapshot_ok(&lab, &["save", "--name", "nightly"]);
+        std::thread::sleep(Duration::from_secs(1));
+    }
+    let names: Vec<String> = listed(&lab).iter().map(name_of).collect();
+    let file = |index: usize| snapshots_dir(&lab, "server1").join(&names[index]);
+    let damaged = || listed(&lab).iter().map(|it| !it["problem"].is_null()).collect::<Vec<_>>();
+    damage(&file(2));
+    assert!(!snapshot(&lab, &["verify", &names[2]]).status.success());
+    assert_eq!(damaged(), [false, false, true]);
+
+    // Nobody has verified this one.
+    damage(&file(1));
+    snapshot_ok(&lab, &["prune", "--name", "nightly", "--keep", "1", "--yes"]);
+    assert_eq!(damaged(), [false, true, true]);
+
+    // Flipping the same bit again repairs the file.
+    damage(&file(2));
+    snapshot_ok(&lab, &["verify", &names[2]]);
+    snapshot_ok(&lab, &["prune", "--name", "nightly", "--keep", "1", "--yes"]);
+    assert!(!file(0).exists() && file(2).exists());
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn a_snapshot_outlasts_a_reset_and_revives_no_token() {
+    let lab = Lab::new(1, 0);
+    let password = || {
+        let token =
+            std::fs::read_to_string(lab.host_dir("server1").join("var/lib/k3sup/server/token"));
+        token.unwrap().rsplit(':').next().unwrap().to_owned()
+    };
+    let restores = |password_after: &str| {
+        lab.operate_ok(&["restore", "latest"]);
+        let value = wait_for("a read", || Store::of(&lab, &[1]).get("kept", false).ok());
+        assert_eq!((value.as_deref(), password().as_str()), (Some("value"), password_after));
+    };
+    lab.up(&[]);
+    wait_for("a write", || Store::of(&lab, &[1]).put("kept", "value").ok());
+    snapshot_ok(&lab, &["save"]);
+    let revoked = password();
+    lab.operate_ok(&["token", "rotate"]);
+    let current = password();
+    assert_ne!(current, revoked);
+    restores(&current);
+
+    assert!(lab.operate_ok(&["reset"]).contains("kept the snapshots in"));
+    restores(&current);
+
+    lab.operate_ok(&["reset", "--delete-snapshots"]);
+    assert!(!lab.host_dir("server1").join("var/lib/k3sup").exists());
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn a_removal_waits_for_its_snapshot() {
+    let lab = Lab::new(1, 1);
+    lab.up(&[]);
+    let directory = snapshots_dir(&lab, "server1");
+    std::fs::remove_dir_all(&directory).ok();
+    std::fs::write(&directory, "").unwrap();
+    // Only the first three attempts of a command save a snapshot, but a refused one is no attempt.
+    for _ in 0..4 {
+        assert!(lab.refused("remove", &["agent1"], 6).contains("add --allow-no-snapshot"));
+    }
+    let data = lab.host_dir("agent1").join("var/lib/k3sup");
+    assert!(data.exists());
+    lab.operate_ok(&["remove", "agent1", "--allow-no-snapshot"]);
+    assert!(!data.exists());
 }
 
 #[test]
@@ -196,10 +275,12 @@ fn a_bundle_brings_a_snapshot_to_another_server_with_its_token() {
     wait_for("a write", || Store::of(&lab, &[1]).put("kept", "value").ok());
     snapshot_ok(&lab, &["save"]);
     let passphrase = lab.dir.path().join("passphrase");
-    std::fs::write(&passphrase, "correct horse battery staple\n").unwrap();
+    // The byte order mark of an editor is no part of the passphrase.
+    std::fs::write(&passphrase, "\u{feff}correct horse battery staple\r\n").unwrap();
     let passphrase = passphrase.to_str().unwrap();
     let key = ["--passphrase-file", passphrase];
     snapshot_ok(&lab, &[&["fetch", "latest", "--file", "backup.age"], &key[..]].concat());
+    std::fs::write(passphrase, "correct horse battery staple\n").unwrap();
     let bundle = std::fs::read(lab.dir.path().join("backup.age")).unwrap();
     let token = lab.ok(["token", "show", "-i", lab.inventory_path()]);
     let secret = token.trim().rsplit(':').next().unwrap();

@@ -193,6 +193,9 @@ fn restore_across(rotate: &[&str]) {
     others.operate(rotate);
     let new = tokens();
     assert_ne!(old, new);
+    // The restore brings back the CA, whose hash is part of the token, but not the password.
+    let password = |token: &str| token.rsplit(':').next().unwrap().to_owned();
+    let old = old.map(|token| token.replace(&password(&token), &password(&new[0])));
     for (command, token, objects) in [
         (&["restore", "--snapshot", "latest"][..], old, "saved"),
         (&["restore", "--rollback"], new, "saved later"),

@@ -62,6 +62,10 @@ pub struct RunOptions {
     pub allow_older_checkout: bool,
     /// Lets `up` create an empty cluster in the place of one whose data no server has.
     pub allow_empty_cluster: bool,
+    /// Makes a change that cannot be undone even if its safety snapshot fails.
+    pub allow_no_snapshot: bool,
+    /// Lets `reset` delete the snapshots in the servers' data directories.
+    pub delete_snapshots: bool,
     /// Keeps a change of a node, and continues, even if it harms the applications.
     pub keep_changes: bool,
     /// The cluster that the hosts record, if `up` is to rename it or `reset` is to erase them.
@@ -93,6 +97,8 @@ impl RunOptions {
             accept_inventory: false,
             allow_older_checkout: false,
             allow_empty_cluster: false,
+            allow_no_snapshot: false,
+            delete_snapshots: false,
             keep_changes: false,
             from_cluster: None,
         }

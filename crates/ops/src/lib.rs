@@ -32,6 +32,7 @@ pub mod ready;
 pub mod render;
 pub mod reset;
 pub mod restore;
+mod scratch;
 pub mod secrets_encrypt;
 pub mod server;
 pub mod snapshot;

@@ -24,6 +24,13 @@ pub async fn stop(context: &Context, request: StopRequest) -> Result<(), Failure
         format!("Stop ALL applications and nodes of cluster {}{hosts}?", inventory.cluster_name);
     OperationRequest::new(context, OperationSpec::STOP, &inventory)
         .run(async |operation| {
+            if operation.envelope.lacks_cluster() {
+                return Err(Failure::new(
+                    ExitCode::BadInput,
+                    "no server has a node, so there is no cluster to stop",
+                )
+                .hint("check that this is the right inventory; nothing was changed"));
+            }
             operation.begin(&question).await?;
             let playbook = PlaybookRun::of(OperationSpec::STOP, "stop.yml").without_quorum_check();
             playbook.on(inventory).run_to_success(operation.context).await.map(drop)

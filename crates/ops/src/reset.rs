@@ -15,7 +15,8 @@ use crate::volume::placement;
 /// Asks for confirmation, then returns the hosts to the state they had before `up`. The playbook's
 /// `whole` flag says that all nodes are reset, so no cluster remains.
 pub async fn reset(context: &Context) -> Result<(), Failure> {
-    let inventory = context.inventory()?;
+    let mut inventory = context.inventory()?;
+    inventory.set_extra("k3sup_delete_snapshots", context.options.delete_snapshots);
     let targets = context.options.limit.as_deref().map_or_else(
         || inventory.hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", "),
         |limit| format!("the hosts that match `{limit}`"),

@@ -81,6 +81,7 @@ mod tests {
                 "allow-empty-cluster",
                 "from-cluster",
                 "keep-changes",
+                "allow-no-snapshot",
                 "drain-force"
             ]
         );

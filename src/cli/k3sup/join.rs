@@ -115,7 +115,7 @@ impl Args {
             }
             (None, None) => None,
         };
-        match text.as_deref().map(str::trim) {
+        match text.as_deref().map(|text| text.trim_prefix('\u{feff}').trim()) {
             Some("") => Err(bad_input("the token is empty")
                 .hint(self.node_token_path.as_deref().map_or_else(String::new, quoted))),
             text => Ok(text.map(Secret::new)),

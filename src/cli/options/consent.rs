@@ -36,3 +36,17 @@ impl SharedOptions for VerificationArgs {
         options.keep_changes = self.keep_changes;
     }
 }
+
+/// The options of the commands that save a snapshot before a change that cannot be undone.
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct SafetySnapshotArgs {
+    /// Continue although the snapshot that precedes the change cannot be saved
+    #[arg(long)]
+    allow_no_snapshot: bool,
+}
+
+impl SharedOptions for SafetySnapshotArgs {
+    fn apply(&self, options: &mut RunOptions) {
+        options.allow_no_snapshot = self.allow_no_snapshot;
+    }
+}

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k3sup_rs_backup::Selector;
 use k3sup_rs_backup::namespace::{Action, Plan, Scope, keeps_edits};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ops::Context;
 use k3sup_rs_ops::restore::namespace::{NamespaceRequest, NamespaceRestore, prepare};
 use serde_json::json;
 
@@ -34,6 +35,10 @@ pub(crate) struct NamespaceArgs {
     /// Create the objects in this namespace instead
     #[arg(long, value_name = "OTHER")]
     into: Option<String>,
+    /// Start the copy's workloads and keep its routes, although it may then take the original's
+    /// requests and jobs
+    #[arg(long, requires = "into")]
+    live: bool,
     /// Replace existing objects that differ from the snapshot
     #[arg(long)]
     overwrite: bool,
@@ -64,14 +69,15 @@ impl NamespaceArgs {
         snapshot: String,
         key: BundleKey,
         run: &RunArgs,
+        context: &Context,
     ) -> Result<(), Failure> {
-        let Self { namespace, only, exclude, into, overwrite, drop_unknown_fields, access } = self;
+        let Self { namespace, only, exclude, into, live, overwrite, drop_unknown_fields, access } =
+            self;
         output::warn_unused("--namespace; use `snapshot diff --fields`", [("--diff", run.diff)]);
         let namespace = namespace.unwrap_or_default();
-        let scope = Scope { namespace, into, only, exclude, overwrite, drop_unknown_fields };
+        let scope = Scope { namespace, into, only, exclude, overwrite, drop_unknown_fields, live };
         let request = NamespaceRequest { snapshot, access: access.with_key(key), scope };
-        let context = run.context();
-        let mut restore = prepare(&context, &request).await?;
+        let mut restore = prepare(context, &request).await?;
         show_plan(&restore, &request.scope, run.output)?;
         let has_changes = restore.plan.has_changes();
         if has_changes && run.check {
@@ -84,6 +90,15 @@ impl NamespaceArgs {
         };
         match run.output {
             Format::Json => Ok(()),
+            Format::Text
+                if has_changes && request.scope.target() != request.scope.namespace && !live =>
+            {
+                output::line(&format!(
+                    "done: the copy is in {}{files}\nIt runs no pods and has no routes. To start it, scale \
+                 its workloads, or repeat this command with --live --overwrite",
+                    request.scope.target()
+                ))
+            }
             Format::Text if has_changes => output::line(&format!(
                 "done: the objects are back in {}{files}",
                 request.scope.target()

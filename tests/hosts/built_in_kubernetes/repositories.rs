@@ -50,7 +50,7 @@ pub fn lose_everything_twice(cluster: &mut Cluster) {
 
     lose_everything(cluster, &nodes);
     expect(cluster, "snapshot rehearse --from s3 --volumes", 0, "restored and verified");
-    expect(cluster, "up --check", 7, "EMPTY cluster");
+    expect(cluster, "up --check", 6, "EMPTY cluster");
     expect(cluster, "restore --snapshot latest --check", 7, "does not have its claim");
     let report = restore(cluster, &nodes);
     follow_the_advice_for_the_late_claim(cluster, &nodes[0], &report);

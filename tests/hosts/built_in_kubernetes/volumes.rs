@@ -262,7 +262,7 @@ fn one_claim_is_restored(cluster: &mut Cluster, original: &str) {
 fn a_namespace_is_copied(cluster: &mut Cluster, original: &str) {
     expect(
         cluster,
-        "restore --snapshot latest --namespace shop --into copy --yes",
+        "restore --snapshot latest --namespace shop --into copy --live --yes",
         0,
         "with the files of shop/files",
     );
@@ -317,10 +317,11 @@ pub fn advised(output: &str, subject: &str) -> String {
 
 fn the_old_cluster_returns_after_an_empty_one_was_created(cluster: &mut Cluster, original: &str) {
     lose_everything(cluster);
-    let output = cluster.ok("up", &[]);
+    let refusal = cluster.run("up", &[]).1;
+    let advice = advised(&refusal, "bring that cluster back");
+    let output = cluster.ok("up", &["--allow-empty-cluster"]);
     assert!(output.contains("the repository of agent1 has backups"), "{output}");
     cluster.ok("snapshot", &["save"]);
-    let advice = advised(&output, "S3 has snapshots of an earlier cluster");
     expect(cluster, &format!("{advice} --yes"), 0, "gets the backup");
     assert_eq!(describe(cluster, "shop"), original);
     cluster.ok("snapshot", &["save"]);

@@ -49,11 +49,38 @@ pub(super) const ADDRESS_ANNOTATIONS: [&str; 5] = [
 ];
 
 /// The kinds that send traffic for a host name to a Service.
-const ROUTE_KINDS: [&str; 6] =
-    ["GRPCRoute", "HTTPRoute", "Ingress", "IngressRoute", "IngressRouteTCP", "TLSRoute"];
+const ROUTE_KINDS: [&str; 13] = [
+    "GRPCRoute",
+    "HTTPProxy",
+    "HTTPRoute",
+    "Ingress",
+    "IngressRoute",
+    "IngressRouteTCP",
+    "IngressRouteUDP",
+    "Route",
+    "TCPRoute",
+    "TLSRoute",
+    "UDPRoute",
+    "VirtualServer",
+    "VirtualService",
+];
+
+/// The kinds that start pods, and have no field that keeps them from it.
+const STARTING_KINDS: [&str; 4] = ["DaemonSet", "Pod", "ScaledJob", "ScaledObject"];
 
 /// Returns why an object must not be copied. `object` is null if it cannot be decoded.
-pub(super) fn reason_to_leave_out(source: &StoredObject, object: &Json) -> Option<&'static str> {
+pub(super) fn reason_to_leave_out(
+    source: &StoredObject,
+    object: &Json,
+    scope: &Scope,
+) -> Option<&'static str> {
+    let kind = source.kind.name.as_str();
+    if !scope.live && ROUTE_KINDS.contains(&kind) {
+        return Some("a copy would take the original's requests");
+    }
+    if !scope.live && STARTING_KINDS.contains(&kind) {
+        return Some("a copy would run with the original's configuration");
+    }
     if helm::release_of(source).is_some() {
         return Some("Helm's release record, with which Helm would change the original");
     }
@@ -71,6 +98,9 @@ pub(super) fn reason_to_leave_out(source: &StoredObject, object: &Json) -> Optio
 /// Detaches a copy from the original's installer, and notes what it still shares with the original.
 pub(super) fn detach(candidate: &mut Candidate, scope: &Scope) {
     let Candidate { source, object, notes, dependent } = candidate;
+    if !scope.live {
+        notes.extend(pause(&source.kind.name, object).map(str::to_owned));
+    }
     // A dependent needs its labels to be adopted, and has the same settings as its workload.
     if dependent.is_some() {
         return;
@@ -93,6 +123,21 @@ pub(super) fn detach(candidate: &mut Candidate, scope: &Scope) {
         if !matches!(key.as_str(), "apiVersion" | "metadata" | "status") {
             note_shared(value, key, source.kind.is("Secret"), &scope.namespace, notes);
         }
+    }
+}
+
+/// Keeps a workload from starting pods, and says how.
+fn pause(kind: &str, object: &mut Json) -> Option<&'static str> {
+    match kind {
+        "CronJob" | "Job" => {
+            json::set(object, "/spec", "suspend", true);
+            Some("is suspended")
+        }
+        "Deployment" | "ReplicaSet" | "ReplicationController" | "Rollout" | "StatefulSet" => {
+            json::set(object, "/spec", "replicas", 0);
+            Some("has no replicas")
+        }
+        _ => None,
     }
 }
 

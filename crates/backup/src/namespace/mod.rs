@@ -48,6 +48,8 @@ pub struct Scope {
     pub overwrite: bool,
     /// Restores objects without their fields that the schemas lack, instead of refusing.
     pub drop_unknown_fields: bool,
+    /// Starts the workloads of a copy and keeps its routes, although it may take the original's work.
+    pub live: bool,
 }
 
 impl Scope {

@@ -218,7 +218,8 @@ pub fn select(contents: &Contents, scope: &Scope) -> Selection {
         let is_named = scope.only.iter().any(|it| it.has_name() && matches(it));
         let decoded = contents.decode(source);
         let object = decoded.as_ref().map_or(&Json::Null, |it| &it.json);
-        let not_copied = copies::reason_to_leave_out(source, object).filter(|_| scope.is_copy());
+        let not_copied =
+            copies::reason_to_leave_out(source, object, scope).filter(|_| scope.is_copy());
         let reason = match &decoded {
             _ if is_namespace => None,
             _ if scope.exclude.iter().any(matches) => Some("excluded"),

@@ -208,6 +208,23 @@ fn retained_volume(name: &str, namespace: Option<&str>) -> Json {
 }
 
 #[test]
+fn a_copy_is_inert_unless_it_is_to_be_live() {
+    let stored = [
+        object("apps/v1", "Deployment", "web", json!({ "spec": { "replicas": 2 } })),
+        object("batch/v1", "CronJob", "billing", json!({ "spec": { "suspend": false } })),
+        object("apps/v1", "DaemonSet", "agent", json!({ "spec": { "minReadySeconds": 1 } })),
+        object("networking.k8s.io/v1", "Ingress", "shop", json!({ "spec": { "rules": [] } })),
+    ];
+    let specs = |scope: &Scope| -> Json {
+        let plan = planned(&stored, &cluster(&stored, &[]), scope).unwrap();
+        let steps = plan.steps.iter().filter(|step| step.body["spec"].is_object());
+        steps.map(|step| (step.object.name.clone(), step.body["spec"].clone())).collect()
+    };
+    assert_eq!(specs(&copy()), json!({ "web": { "replicas": 0 }, "billing": { "suspend": true } }));
+    assert_eq!(specs(&Scope { live: true, ..copy() }), specs(&scope()));
+}
+
+#[test]
 fn a_copy_has_no_installers_and_names_what_it_shares() {
     let settings = json!({
         "metadata": { "labels": { "objectset.rio.cattle.io/hash": "1", "app": "web" } },

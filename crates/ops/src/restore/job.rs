@@ -4,6 +4,8 @@
 //! is a marker file on a server that, while closed, keeps its node from starting with old data. It
 //! also records the restore, so that a later run can resume it.
 
+use std::sync::OnceLock;
+
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::fence::{Fence, FenceOperation, FenceStage, backup_dir_name, restore_stamp};
 use k3sup_rs_cluster::k3s::token::short_hash;
@@ -35,6 +37,8 @@ pub(crate) struct RestoreJob<'a> {
     pub(crate) inventory: Inventory,
     pub(super) distribution: &'static dyn Distribution,
     pub(super) snapshots: SnapshotSettings,
+    /// The cluster's token, if the restore has replaced it with the snapshot's.
+    displaced_token: &'a OnceLock<Token>,
 }
 
 impl RestoreJob<'_> {
@@ -63,9 +67,10 @@ impl RestoreJob<'_> {
         let snapshots = settings(&inventory)?;
         let distribution = distribution::select(inventory.distribution);
         // A restore applies no manifests.
-        let mut context = context.with_options(|options| options.past_fence = true);
-        context.left_out = leave_out.to_vec();
-        OperationRequest::new(&context, spec, &inventory)
+        let mut fenced = context.with_options(|options| options.past_fence = true);
+        fenced.left_out = leave_out.to_vec();
+        let displaced_token = &OnceLock::new();
+        let outcome = OperationRequest::new(&fenced, spec, &inventory)
             .run(async |operation| {
                 let context = operation.context;
                 let job = RestoreJob {
@@ -75,10 +80,15 @@ impl RestoreJob<'_> {
                     inventory,
                     distribution,
                     snapshots,
+                    displaced_token,
                 };
                 command(&job).await
             })
-            .await
+            .await?;
+        if let Some(token) = displaced_token.get() {
+            Box::pin(token::reinstate(context, token, leave_out)).await?;
+        }
+        Ok(outcome)
     }
 
     /// Passes `event` to the observer.
@@ -115,14 +125,10 @@ impl RestoreJob<'_> {
             None => Vec::new(),
         };
         let mut notes = notes.to_vec();
-        if intent.operation == FenceOperation::Restore
-            && fence.past_token_hash.is_some()
-            && fence.past_token_hash != fence.token_hash
-        {
+        let displaced = token::displaced(self, &mut servers, intent, &fence).await?;
+        if displaced.is_some() {
             notes.push(
-                "the snapshot has a different token from the cluster: all nodes return to \
-                     the snapshot's token and keys; if those were replaced because they leaked, \
-                     rotate them again afterwards"
+                "the snapshot has an earlier token, so `token rotate` follows and brings back the current one"
                     .to_owned(),
             );
         }
@@ -141,6 +147,9 @@ impl RestoreJob<'_> {
         let execution = Execution { job: self, intent, fence, token, kept_names };
         let result = execution.execute(&mut servers, &mut journal, states, snapshot).await;
         journal.end(result)?;
+        if let Some(token) = displaced {
+            self.displaced_token.get_or_init(|| token);
+        }
         if intent.operation == FenceOperation::Rollback {
             let is_empty = servers.observe(None).await?.iter().all(|host| host.disk.is_none());
             self.operation.expect(if is_empty {

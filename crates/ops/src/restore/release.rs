@@ -132,7 +132,7 @@ async fn find_snapshot(
 ) -> Result<(String, String), Failure> {
     let mut reader =
         SnapshotReader::new(context, &SnapshotAccess::default(), &[])?.with_inventory(inventory);
-    let mut candidates = reader.list("latest").await?;
+    let (mut candidates, _) = reader.list("latest").await?;
     candidates.retain(|it| it.view.name.starts_with(SNAPSHOT_NAME));
     let mut others = Vec::new();
     for stored in candidates.iter().rev() {

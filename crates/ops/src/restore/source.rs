@@ -9,13 +9,13 @@ use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
 use k3sup_rs_node::node::snapshots::s3::Bucket;
-use tempfile::TempDir;
 
 use super::RestoreRequest;
 use super::check::UNTOUCHED;
 use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
+use crate::scratch::Scratch;
 use crate::snapshot::KeySource;
 use crate::snapshot::lineage::Lineage;
 use crate::snapshot::reader::describe_time;
@@ -39,7 +39,7 @@ pub(super) struct SelectedSnapshot {
     /// Its volumes, once they have been read.
     pub(super) volumes: Placement,
     /// The temporary directory of a downloaded snapshot, which is deleted on drop.
-    _scratch: Option<TempDir>,
+    _scratch: Option<Scratch>,
 }
 
 impl SelectedSnapshot {
@@ -134,11 +134,6 @@ pub(super) async fn choose(
     }
 }
 
-fn scratch_directory() -> Result<TempDir, Failure> {
-    tempfile::tempdir()
-        .map_err(|error| bad_input(format!("{}: {error}", std::env::temp_dir().display())))
-}
-
 /// Reads a snapshot or a bundle on the control node.
 fn open_local_file(
     job: &RestoreJob<'_>,
@@ -146,7 +141,7 @@ fn open_local_file(
     key: &KeySource,
 ) -> Result<SelectedSnapshot, Failure> {
     let file = std::fs::canonicalize(requested_name).unwrap_or_else(|_| requested_name.into());
-    let scratch = scratch_directory()?;
+    let scratch = Scratch::create()?;
     let opened = key.open(job.context, &file, scratch.path());
     let (path, manifest) = opened.map_err(|failure| failure.hint(UNTOUCHED))?;
     let mut snapshot = read_local_snapshot(job, requested_name, path, scratch)?;
@@ -177,7 +172,7 @@ async fn download_from_s3(
     bucket: &Bucket,
     name: &str,
 ) -> Result<SelectedSnapshot, Failure> {
-    let scratch = scratch_directory()?;
+    let scratch = Scratch::create()?;
     check_file_name(name)
         .map_err(|reason| bad_input(format!("the snapshot name `{name}` {reason}")))?;
     let local_path = scratch.path().join(name);
@@ -190,7 +185,7 @@ fn read_local_snapshot(
     job: &RestoreJob<'_>,
     requested_name: &str,
     file: PathBuf,
-    scratch: TempDir,
+    scratch: Scratch,
 ) -> Result<SelectedSnapshot, Failure> {
     let view =
         inspect_copy(&file).map_err(|error| bad_input(format!("{requested_name}: {error}")))?;
@@ -273,7 +268,7 @@ async fn find_snapshot(
             candidates.push((view, SnapshotLocation::OnServer(server.name.clone(), path)));
         }
     }
-    let mut s3_note = String::new();
+    let (mut s3_note, mut unlisted) = (String::new(), Vec::new());
     match bucket.map(Bucket::list) {
         None => {}
         Some(list) => match list.await {
@@ -283,10 +278,10 @@ async fn find_snapshot(
                     views.into_iter().map(|view| (view.clone(), SnapshotLocation::InS3(view.name))),
                 );
             }
-            // An S3 failure is not fatal if a server has the snapshot.
+            // An S3 failure is not fatal if a server has the named snapshot.
             Err(error) => {
                 s3_note = format!(" (cannot list S3: {})", chain(&error));
-                job.context.warning(&format!("warning: cannot list S3: {}", chain(&error)));
+                unlisted.push(chain(&error));
             }
         },
     }
@@ -298,7 +293,7 @@ async fn find_snapshot(
     if let Some(other) = foreign.filter(is_requested).max_by_key(|it| it.created_unix_s) {
         s3_note = format!(" (S3 has {} of another cluster; name it to restore it)", other.name);
     }
-    let Some((newest, location)) = select(job.context, requested_name, candidates.iter()) else {
+    let Some((newest, location)) = select(requested_name, candidates.iter(), &unlisted)? else {
         let has_all_servers = job.inventory.servers().all(|it| searched.contains(&it.name));
         let mut skipped = servers.connected.iter().filter(|it| !searched.contains(&it.name));
         let advice = if skipped.any(|it| !job.is_left_out(&it.name)) {

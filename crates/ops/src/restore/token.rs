@@ -1,8 +1,8 @@
 //! Determines the token of a restored cluster.
 //!
 //! A snapshot only works with the token that its cluster had, so a restore across a token rotation
-//! returns the cluster to the earlier token, and its rollback to the later one. No token is ever
-//! deleted from the control node.
+//! starts the cluster with the earlier token, and then rotates it to the current one. No token is
+//! ever deleted from the control node.
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::fence::{Fence, FenceOperation};
@@ -16,9 +16,11 @@ use k3sup_rs_core::secret::Secret;
 
 use super::job::RestoreJob;
 use super::servers::RestoreServers;
-use crate::cluster_state;
 use crate::snapshot::token::opens;
-use crate::token::{LocalTokens, TokenStore, archive_path, archived, generate, parse, survey};
+use crate::token::{
+    LocalTokens, TokenStore, archive_path, archived, generate, parse, rotate, survey,
+};
+use crate::{Context, cluster_state, failures};
 
 /// Returns the inventory's token, or else the stored one.
 fn configured_token(inventory: &Inventory) -> Result<Option<Token>, Failure> {
@@ -150,6 +152,43 @@ pub(super) async fn for_fence(
             "run this on the machine that started the restore, or pass the token as `-e \
                  @FILE`",
         )
+    })
+}
+
+/// Returns the current token, if the restore of `fence` needs another one that the user has not named.
+pub(super) async fn displaced(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+    intent: &RestoreIntent,
+    fence: &Fence,
+) -> Result<Option<Token>, Failure> {
+    if intent.operation != FenceOperation::Restore || job.inventory.token.is_some() {
+        return Ok(None);
+    }
+    let current = match &fence.past_token_hash {
+        Some(hash) if fence.token_hash.as_ref() == Some(hash) => None,
+        Some(hash) => {
+            let tokens = candidates(job, servers, "").await?;
+            tokens.into_iter().find(|token| short_hash(&token.password) == *hash)
+        }
+        // The hosts are empty.
+        None => configured_token(&job.inventory)?,
+    };
+    Ok(current.filter(|token| fence.token_hash != Some(short_hash(&token.password))))
+}
+
+/// Rotates the token of a restored cluster to the one that it had before.
+pub(super) async fn reinstate(
+    context: &Context,
+    token: &Token,
+    leave_out: &[String],
+) -> Result<(), Failure> {
+    let mut context = context.with_options(|options| options.assume_yes = true);
+    context.left_out = leave_out.to_vec();
+    let rotation = rotate(&context, Some(token.password.clone())).await;
+    rotation.map(drop).map_err(|failure| {
+        let summary = "the data is restored, but the snapshot's earlier token is still valid";
+        failures::prefixed(summary, failure).hint("then run `k3sup-rs token rotate`")
     })
 }
 

@@ -46,10 +46,19 @@ impl KeySource {
         let key = self.read(context, false)?;
         // The name in the manifest is not trusted to be a file name.
         let path = scratch.join("snapshot");
-        let manifest = bundle::open(file, &key, |_| path.clone());
-        manifest
+        let open = |key: &BundleCryptoKey| bundle::open(file, key, |_| path.clone());
+        open(&key)
+            .or_else(|error| self.with_byte_order_mark().map_or(Err(error), |key| open(&key)))
             .map(|manifest| (path, Some(manifest)))
             .map_err(|error| input_error(error.to_string()))
+    }
+
+    /// Returns the passphrase of a file that has a byte order mark, with that mark. Bundles of
+    /// d91cf300 are sealed with it.
+    fn with_byte_order_mark(&self) -> Option<BundleCryptoKey> {
+        let Self::PassphraseFile(file) = self else { return None };
+        let text = files::read_private(file).ok()?.filter(|text| text.starts_with('\u{feff}'))?;
+        Some(BundleCryptoKey::Passphrase(Secret::new(text.trim_end_matches(['\n', '\r']))))
     }
 
     /// Returns the key for an existing bundle or, if `is_new`, for one that is about to be created.
@@ -71,7 +80,7 @@ fn read_identities(file: &Path) -> Result<BundleCryptoKey, Failure> {
     };
     let text = files::read_private(file).map_err(|error| input_error(error.to_string()))?;
     let text = text.ok_or_else(|| input_error("the file does not exist".to_owned()))?;
-    Ok(BundleCryptoKey::Keys(text.lines().map(Secret::new).collect()))
+    Ok(BundleCryptoKey::Keys(text.trim_prefix('\u{feff}').lines().map(Secret::new).collect()))
 }
 
 fn read_passphrase(file: &Path) -> Result<BundleCryptoKey, Failure> {
@@ -80,7 +89,7 @@ fn read_passphrase(file: &Path) -> Result<BundleCryptoKey, Failure> {
     };
     let text = files::read_private(file).map_err(|error| input_error(error.to_string()))?;
     let text = text.ok_or_else(|| input_error("the file does not exist".to_owned()))?;
-    let text = text.trim_end_matches(['\n', '\r']);
+    let text = text.trim_prefix('\u{feff}').trim_end_matches(['\n', '\r']);
     if text.is_empty() {
         return Err(input_error("the file is empty".to_owned()));
     }

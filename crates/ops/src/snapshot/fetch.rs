@@ -20,6 +20,7 @@ use super::selection::{describe_request, newest, select};
 use super::stores::{S3, SnapshotStores, StoredSnapshot};
 use super::{KeySource, settings, token};
 use crate::context::Context;
+use crate::scratch::Scratch;
 use crate::step_journal::StepJournal;
 use crate::{cluster_state, failures};
 
@@ -52,13 +53,8 @@ pub async fn fetch(context: &Context, request: &FetchRequest) -> Result<StoredSn
     let key = request.key.as_ref().map(|key| key.read(context, true)).transpose()?;
     let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
     let snapshots = stores.candidates(&request.name).await;
-    let selected = select_snapshot(
-        context,
-        &snapshots,
-        &request.name,
-        request.from.as_deref(),
-        &stores.problems,
-    )?;
+    let selected =
+        select_snapshot(&snapshots, &request.name, request.from.as_deref(), &stores.problems)?;
     // No lock is needed, because nothing changes on any host.
     let mut journal = StepJournal::start(context, "snapshot fetch", &inventory)?;
     let result = download_to_file(context, request, &inventory, &mut stores, &selected, key).await;
@@ -81,8 +77,8 @@ async fn download_to_file(
     key: Option<BundleCryptoKey>,
 ) -> Result<SnapshotView, Failure> {
     let directory = k3sup_rs_core::fs::parent(&request.file).to_owned();
-    let scratch = tempfile::Builder::new().prefix(".snapshot-").tempdir_in(&directory);
-    let scratch = scratch.map_err(|error| cluster_state::io_failure(&directory, &error))?;
+    // A plain file is moved into place. Beside a bundle, a backup job could pick up the plain copy.
+    let scratch = if key.is_some() { Scratch::create() } else { Scratch::create_in(&directory) }?;
     // The name comes from a host or a bucket, so make sure that it is not a path.
     let name = &selected.view.name;
     k3sup_rs_cluster::snapshots::check_file_name(name).map_err(|reason| {
@@ -117,7 +113,6 @@ async fn download_to_file(
 
 /// Selects the snapshot `name` in the location `from`, or in any.
 pub(super) fn select_snapshot(
-    context: &Context,
     stored: &[StoredSnapshot],
     name: &str,
     from: Option<&str>,
@@ -125,9 +120,9 @@ pub(super) fn select_snapshot(
 ) -> Result<StoredSnapshot, Failure> {
     let in_location =
         stored.iter().filter(|stored| from.is_none_or(|location| stored.place == location));
-    // The newest snapshot may be in one of those locations.
-    let selected =
-        select(context, name, in_location).inspect(|_| warn_of_unlisted(context, problems));
+    // If the location `from` has a match, it is not one of those with a problem.
+    let unlisted = failures::messages(if from.is_some() { &[] } else { problems });
+    let selected = select(name, in_location, &unlisted)?;
     selected.cloned().ok_or_else(|| {
         let name = describe_request(name);
         let summary = match from {
@@ -137,13 +132,6 @@ pub(super) fn select_snapshot(
         failures::combined(ExitCode::Error, &summary, problems)
             .hint("list the snapshots with `k3sup-rs snapshot ls`")
     })
-}
-
-/// Warns of the locations that could not be listed.
-pub(super) fn warn_of_unlisted(context: &Context, problems: &[Failure]) {
-    for problem in problems {
-        context.warning(&format!("warning: cannot list all snapshots: {}", problem.message));
-    }
 }
 
 /// Returns the snapshot that `latest` selects among those of a bucket.

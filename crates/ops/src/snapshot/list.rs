@@ -8,12 +8,13 @@ use k3sup_rs_node::node::snapshots::inspect::{inspect, inspect_copy};
 
 use super::error::SnapshotError;
 use super::fetch::select_snapshot;
-use super::reader::{LOCAL_FILE, is_file_or_url, private_directory};
+use super::reader::{LOCAL_FILE, is_file_or_url};
 use super::stores::{S3, SnapshotStores, StoredSnapshot};
 use super::token::{WRONG_BUNDLED_TOKEN, bundle_opens, candidates, opens};
 use super::{KeySource, settings};
 use crate::context::Context;
 use crate::failures;
+use crate::scratch::Scratch;
 use crate::token::LocalTokens;
 
 /// Snapshots, and the errors of the servers or the bucket that could not be used.
@@ -109,7 +110,7 @@ fn verify_file(
 ) -> Result<StoredSnapshot, Failure> {
     let unreadable = |error| Failure::new(ExitCode::BadInput, format!("{name}: {error}"));
     let file = std::fs::canonicalize(&name).map_err(unreadable)?;
-    let scratch = private_directory()?;
+    let scratch = Scratch::create()?;
     let (path, manifest) = key.open(context, &file, scratch.path())?;
     let mut view = inspect_copy(&path).map_err(unreadable)?;
     if let Some(manifest) = manifest {
@@ -168,8 +169,7 @@ async fn verify_stored(
             let mut names = names.clone();
             for name in names.iter_mut().filter(|name| *name == "latest") {
                 let candidates = stores.candidates_for_latest(snapshots_listed.clone()).await;
-                *name =
-                    select_snapshot(context, &candidates, name, None, &stores.problems)?.view.name;
+                *name = select_snapshot(&candidates, name, None, &stores.problems)?.view.name;
             }
             snapshots_listed.retain(|snapshot| names.contains(&snapshot.view.name));
             let is_missing = |name: &&String| {
@@ -182,7 +182,7 @@ async fn verify_stored(
     }
     let mut snapshots = Vec::new();
     for snapshot in snapshots_listed {
-        snapshots.extend(verify_snapshot(&mut stores, snapshot).await);
+        snapshots.extend(verify_snapshot(context, &mut stores, snapshot).await);
     }
     check_tokens(context, &inventory, &snapshots).await?;
     Ok(SnapshotList { snapshots, problems: failures::messages(&stores.problems) })
@@ -202,7 +202,9 @@ fn newest(snapshots: Vec<StoredSnapshot>) -> Vec<StoredSnapshot> {
 
 /// Reads a snapshot in full and verifies it: on its server, or on the control node if it is in S3.
 /// A failure to read it says nothing about the snapshot, so that is a problem of its location.
-async fn verify_snapshot(
+/// The result is recorded beside the snapshot, so that later listings have it.
+pub(super) async fn verify_snapshot(
+    context: &Context,
     stores: &mut SnapshotStores,
     snapshot: StoredSnapshot,
 ) -> Option<StoredSnapshot> {
@@ -218,17 +220,25 @@ async fn verify_snapshot(
             view.node.clone_from(&snapshot.view.node);
             verified.view = view;
         }
-        Ok(None) => verified.view.problem = Some("the file no longer exists".to_owned()),
+        Ok(None) => {
+            verified.view.problem = Some("the file no longer exists".to_owned());
+            return Some(verified);
+        }
         Err(error) => {
             let subject = format!("{}: {} was not verified", snapshot.place, snapshot.view.name);
             stores.problems.push(failures::prefixed(&subject, error.into()));
             return None;
         }
     }
-    if let (None, Ok(server)) = (&verified.view.problem, stores.server(&snapshot.place))
-        && snapshot.place != S3
-    {
-        server.store_metadata(&verified.view).await;
+    let record = match verified.view.problem.clone() {
+        // The hash stays the saved one, which a repaired file has again.
+        problem @ Some(_) => {
+            SnapshotView { problem, verified_unix_s: None, ..snapshot.view.clone() }
+        }
+        None => verified.view.clone(),
+    };
+    if !context.options.check {
+        stores.record(&snapshot, &record).await;
     }
     Some(verified)
 }
@@ -243,7 +253,7 @@ async fn read_in_full(
     }
     // The name comes from the bucket, so make sure that it is not a path.
     check_file_name(name).map_err(|reason| SnapshotError::InvalidName { reason })?;
-    let scratch = tempfile::tempdir()?;
+    let scratch = Scratch::create().map_err(|failure| std::io::Error::other(failure.message))?;
     let path = scratch.path().join(name);
     stores.bucket()?.download(name, &path).await?;
     let result = tokio::task::spawn_blocking(move || inspect(&path)).await;

@@ -16,6 +16,7 @@ use super::{KeySource, SnapshotEvent, settings};
 use crate::client::put_private_file;
 use crate::context::Context;
 use crate::operation::{OperationRequest, OperationSpec};
+use crate::scratch::Scratch;
 use crate::step_journal::StepJournal;
 use crate::token::{self, LocalTokens};
 use crate::{cluster_state, distribution, failures, units};
@@ -62,9 +63,7 @@ impl PushOutcome {
 pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcome, Failure> {
     let inventory = context.inventory()?;
     let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
-    let scratch = tempfile::tempdir();
-    let scratch =
-        scratch.map_err(|error| cluster_state::io_failure(&std::env::temp_dir(), &error))?;
+    let scratch = Scratch::create()?;
     let (path, manifest) = request.key.open(context, &request.file, scratch.path())?;
     let mut view = inspect_copy(&path).map_err(|error| cluster_state::io_failure(&path, &error))?;
     check_compatible(&view, &inventory)?;

@@ -6,7 +6,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_backup::{Contents, Pair};
 use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name};
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
-use k3sup_rs_core::pki::{Token, files};
+use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::database::HashCheck;
 use k3sup_rs_node::node::snapshots::api::rfc3339;
@@ -14,15 +14,14 @@ use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
 use k3sup_rs_node::node::snapshots::load::load;
 use k3sup_rs_store::store::types::{KeyRange, RangeQuery};
 use serde::Serialize;
-use tempfile::TempDir;
 
 use super::keys::{Bootstrap, GivenKeys, SnapshotKeys};
 use super::stores::{S3, SnapshotStores, StoredSnapshot, parse_s3_path};
 use super::token::{WRONG_BUNDLED_TOKEN, bundle_opens};
 use super::{KeySource, fetch, settings};
-use crate::cluster_state::io_failure;
 use crate::context::Context;
 use crate::inventory_source::{self, DEFAULT_INVENTORY};
+use crate::scratch::Scratch;
 
 /// The place of a snapshot on the control node.
 pub(super) const LOCAL_FILE: &str = "file";
@@ -86,7 +85,7 @@ pub(crate) struct SnapshotFile {
     place: String,
     pub(super) bundled_token: Option<Secret>,
     /// The directory of a downloaded or decrypted file, which is deleted on drop.
-    _scratch: Option<TempDir>,
+    _scratch: Option<Scratch>,
 }
 
 impl SnapshotFile {
@@ -117,15 +116,6 @@ pub(crate) struct SnapshotReader<'a> {
 /// Returns whether `name` refers to a single file, and not to a snapshot of the inventory's cluster.
 pub(crate) fn is_file_or_url(name: &str) -> bool {
     name.contains('/') || Path::new(name).is_file()
-}
-
-/// Creates a temporary directory that only this user can read.
-pub(crate) fn private_directory() -> Result<TempDir, Failure> {
-    let create = || {
-        let directory = tempfile::Builder::new().prefix("k3sup-rs-snapshot-").tempdir()?;
-        files::create_private_directory(directory.path()).map(|()| directory)
-    };
-    create().map_err(|error| io_failure(&std::env::temp_dir(), &error))
 }
 
 fn bad_input(message: impl Into<String>) -> Failure {
@@ -226,19 +216,25 @@ impl<'a> SnapshotReader<'a> {
             return Err(bad_input(format!("there is no file {name}, and no inventory"))
                 .hint("to read a snapshot of a cluster by its name, pass -i INVENTORY"));
         }
-        let stored = self.list(name).await?;
+        let (stored, problems) = self.list(name).await?;
         let from = self.access.from.as_deref();
-        self.download(&fetch::select_snapshot(self.context, &stored, name, from, &[])?).await
+        self.download(&fetch::select_snapshot(&stored, name, from, &problems)?).await
     }
 
-    /// Returns the candidates for `name`, oldest first, and warns of locations that cannot be listed.
-    pub(crate) async fn list(&mut self, name: &str) -> Result<Vec<StoredSnapshot>, Failure> {
-        let (context, from) = (self.context, self.access.from.clone());
+    /// Returns the candidates for `name`, oldest first, and the errors of the locations that may have more.
+    pub(crate) async fn list(
+        &mut self,
+        name: &str,
+    ) -> Result<(Vec<StoredSnapshot>, Vec<Failure>), Failure> {
+        let from = self.access.from.clone();
         let stores = self.stores().await?;
         let mut stored = stores.candidates(name).await;
-        stored.retain(|it| from.as_ref().is_none_or(|from| *from == it.place));
-        fetch::warn_of_unlisted(context, &std::mem::take(&mut stores.problems));
-        Ok(stored)
+        let mut problems = std::mem::take(&mut stores.problems);
+        if let Some(from) = from {
+            stored.retain(|it| it.place == from);
+            problems.retain(|_| stored.is_empty());
+        }
+        Ok((stored, problems))
     }
 
     pub(crate) async fn download(
@@ -257,7 +253,7 @@ impl<'a> SnapshotReader<'a> {
     fn open_local_file(&self, name: &str) -> Result<SnapshotFile, Failure> {
         let file =
             std::fs::canonicalize(name).map_err(|error| bad_input(format!("{name}: {error}")))?;
-        let scratch = private_directory()?;
+        let scratch = Scratch::create()?;
         let (path, manifest) = self.access.key.open(self.context, &file, scratch.path())?;
         let mut file = verified(name, path, LOCAL_FILE, scratch)?;
         if let Some(manifest) = manifest {
@@ -304,10 +300,10 @@ impl<'a> SnapshotReader<'a> {
 }
 
 /// Returns a path for the download of `name`, which comes from a host or a bucket.
-fn download_path(name: &str) -> Result<(TempDir, PathBuf), Failure> {
+fn download_path(name: &str) -> Result<(Scratch, PathBuf), Failure> {
     check_file_name(name)
         .map_err(|reason| bad_input(format!("the snapshot name `{name}` {reason}")))?;
-    let scratch = private_directory()?;
+    let scratch = Scratch::create()?;
     let path = scratch.path().join(name);
     Ok((scratch, path))
 }
@@ -316,7 +312,7 @@ fn verified(
     name: &str,
     path: PathBuf,
     place: &str,
-    scratch: TempDir,
+    scratch: Scratch,
 ) -> Result<SnapshotFile, Failure> {
     let view = inspect_copy(&path).map_err(|error| bad_input(format!("{name}: {error}")))?;
     if let Some(problem) = &view.problem {

@@ -1,12 +1,15 @@
 //! Removes snapshots by name or by age. A snapshot's `place` is the name of the server that has it,
 //! or `s3`.
 
+use std::collections::BTreeSet;
+
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::protocol::Change;
-use k3sup_rs_cluster::snapshots::{SnapshotView, expired_snapshots};
+use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView, expired_snapshots};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::error::SnapshotError;
+use super::list::verify_snapshot;
 use super::stores::{S3, SnapshotStores, StoredSnapshot, place_of};
 use super::{SnapshotEvent, SnapshotList, settings};
 use crate::context::Context;
@@ -76,10 +79,25 @@ pub async fn prune(context: &Context, request: &PruneRequest) -> Result<RemoveOu
     let s3_retention =
         request.keep.or(settings.s3.as_ref().map(|s3| s3.retention)).unwrap_or(retention);
     let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
-    let listed = stores.list().await;
+    let mut listed = stores.list().await;
     let keep = |place: &str| if place == S3 { s3_retention } else { retention };
-    let mut selected = expired(&inventory, &mut stores, &listed, base, keep).await;
-    selected.retain(|it| request.from.as_ref().is_none_or(|from| *from == it.place));
+    let mut verified = BTreeSet::new();
+    // A listing reads only headers, so it cannot tell whether the snapshots that stay are intact.
+    let selected = loop {
+        let mut selected = expired(&inventory, &mut stores, &listed, base, keep).await;
+        selected.retain(|it| request.from.as_ref().is_none_or(|from| *from == it.place));
+        let mut successors = selected.iter().filter_map(|old| successor(old, &listed));
+        let Some(index) = successors.find(|index| !verified.contains(index)) else {
+            break selected;
+        };
+        let Some(kept) = listed.get_mut(index) else { break selected };
+        let Some(result) = verify_snapshot(context, &mut stores, kept.clone()).await else {
+            let summary = "nothing was removed, because a snapshot that stays cannot be read";
+            return Err(failures::combined(ExitCode::HostFailed, summary, &stores.problems));
+        };
+        kept.view.problem = result.view.problem;
+        verified.insert(index);
+    };
     if selected.is_empty() {
         return Ok(RemoveOutcome::NothingToRemove {
             problems: failures::messages(&stores.problems),
@@ -88,6 +106,18 @@ pub async fn prune(context: &Context, request: &PruneRequest) -> Result<RemoveOu
     OperationRequest::new(context, OperationSpec::PRUNE_SNAPSHOTS, &inventory)
         .run(async |operation| confirm_and_remove(operation, stores, &listed, selected).await)
         .await
+}
+
+/// Returns the index of the newest usable snapshot in `listed` that takes the place of `old`.
+fn successor(old: &StoredSnapshot, listed: &[StoredSnapshot]) -> Option<usize> {
+    let series = |snapshot: &StoredSnapshot| {
+        let name = SnapshotName::parse(&snapshot.view.name)?;
+        Some((
+            snapshot.place.clone(),
+            snapshot.view.name.split_once(&format!("-{}", name.unix_s))?.0.to_owned(),
+        ))
+    };
+    listed.iter().rposition(|other| other.view.problem.is_none() && series(other) == series(old))
 }
 
 /// Returns those of the `listed` snapshots of `base` that exceed the number to `keep` in their place.

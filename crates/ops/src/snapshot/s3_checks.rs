@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -60,19 +61,11 @@ pub(crate) async fn list(
     run_on_a_server(inventory, connector, &probe).await
 }
 
-/// Warns of the snapshots in S3, before `up` creates an empty cluster.
-pub(crate) async fn mention_existing(context: &Context, inventory: &Inventory) {
-    let Ok(connector) = context.connector(inventory) else { return };
-    let snapshots = list(inventory, &connector).await.map_or_default(|it| it.snapshots);
-    let any = || snapshots.iter().max_by_key(|it| it.created_unix_s).cloned();
-    let Some(newest) = super::latest_in_s3(&snapshots).or_else(any) else { return };
-    let is_k3s = inventory.distribution == Distribution::K3s;
-    context.warning(&format!(
-        "warning: S3 has snapshots of an earlier cluster, such as {}, but this run creates an EMPTY cluster{}; to bring the old one back, run `k3sup-rs restore {}` instead",
-        newest.name,
-        if is_k3s { ", whose retention will delete them" } else { "" },
-        newest.location
-    ));
+/// Returns the newest snapshot in S3, for a run that would create an empty cluster.
+pub(crate) async fn find_earlier(context: &Context, inventory: &Inventory) -> Option<SnapshotView> {
+    let snapshots = list(inventory, &context.connector(inventory).ok()?).await?.snapshots;
+    super::latest_in_s3(&snapshots)
+        .or_else(|| snapshots.into_iter().max_by_key(|it| it.created_unix_s))
 }
 
 /// Tests settings that this control node has not seen working, and refuses those that S3 rejects.

@@ -2,7 +2,7 @@
 
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::snapshots::{CHANGE_SAFETY_BASE, CHANGE_SAFETY_RETENTION};
+use k3sup_rs_cluster::snapshots::{CHANGE_SAFETY_BASE, CHANGE_SAFETY_RETENTION, SnapshotView};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::envelope::{Envelope, SafetySnapshot};
 
@@ -19,19 +19,17 @@ pub(crate) struct SnapshotBeforeChange<'a> {
 }
 
 impl SafetySnapshot for SnapshotBeforeChange<'_> {
-    fn save(&self) -> LocalBoxFuture<'_, ()> {
+    fn save(&self) -> LocalBoxFuture<'_, Result<(), Failure>> {
         Box::pin(async {
-            self.context.warning(&match self.save_and_prune().await {
-                Ok(name) => format!("note: the current state is saved in the snapshot {name}"),
-                Err(failure) => {
-                    format!("warning: no snapshot was saved first: {}", failure.message)
-                }
-            });
+            let name = self.save_and_prune().await?;
+            self.context
+                .warning(&format!("note: the current state is saved in the snapshot {name}"));
+            Ok(())
         })
     }
 
-    fn mention_existing(&self) -> LocalBoxFuture<'_, ()> {
-        Box::pin(super::s3_checks::mention_existing(self.context, &self.envelope.inventory))
+    fn find_earlier(&self) -> LocalBoxFuture<'_, Option<SnapshotView>> {
+        Box::pin(super::s3_checks::find_earlier(self.context, &self.envelope.inventory))
     }
 }
 

@@ -1,8 +1,8 @@
 //! Selects the snapshot that a name, or `latest`, stands for.
 
 use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety_snapshot};
-
-use crate::context::Context;
+use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 
 /// One copy of a snapshot.
 pub(crate) trait Candidate {
@@ -42,25 +42,35 @@ pub(super) fn newest<'a, T: Candidate>(
     })
 }
 
-/// Like [`newest`], and warns if `latest` has skipped a newer snapshot because that is damaged.
+/// Like [`newest`], but `latest` is refused unless the match is known to be the latest snapshot.
+/// `unlisted` has the errors of the locations that could not be listed.
 pub(crate) fn select<'a, T: Candidate>(
-    context: &Context,
     name: &str,
     all: impl Iterator<Item = &'a T> + Clone,
-) -> Option<&'a T> {
-    let selected = newest(name, all.clone())?;
-    let newer = all.map(Candidate::view).filter(|it| {
-        name == "latest"
-            && it.created_unix_s > selected.view().created_unix_s
-            && !is_safety_snapshot(&it.name)
-    });
-    let damaged = newer.filter_map(|it| Some((it, it.problem.as_ref()?)));
-    if let Some((skipped, problem)) = damaged.max_by_key(|(it, _)| it.created_unix_s) {
-        context.warning(&format!(
-            "warning: `latest` selects {}, because the newer {} cannot be used: {problem}",
-            selected.view().name,
-            skipped.name
-        ));
+    unlisted: &[String],
+) -> Result<Option<&'a T>, Failure> {
+    let Some(selected) = newest(name, all.clone()) else { return Ok(None) };
+    if name == "latest" {
+        let is_newer = |view: &&SnapshotView| {
+            view.created_unix_s > selected.view().created_unix_s
+                && view.name != selected.view().name
+                && !is_safety_snapshot(&view.name)
+        };
+        let damaged = all.map(Candidate::view).filter(is_newer).filter_map(|view| {
+            Some(format!("the newer {} cannot be used: {}", view.name, view.problem.as_ref()?))
+        });
+        let unlisted = unlisted.iter().map(|error| format!("cannot list all snapshots: {error}"));
+        require_latest(&selected.view().name, &damaged.chain(unlisted).collect::<Vec<_>>())?;
     }
-    Some(selected)
+    Ok(Some(selected))
+}
+
+/// Refuses to take `found` for the latest snapshot if there are `doubts` about that.
+pub(crate) fn require_latest(found: &str, doubts: &[String]) -> Result<(), Failure> {
+    if doubts.is_empty() {
+        return Ok(());
+    }
+    let message = format!("{found} may not be the latest snapshot\n{}", doubts.join("\n"));
+    let remedy = Remedy::manual(format!("name {found} instead of `latest`")).to("use it anyway");
+    Err(Refusal::new(message, remedy).nothing_changed().into())
 }

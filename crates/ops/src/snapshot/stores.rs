@@ -167,6 +167,22 @@ impl SnapshotStores {
         all
     }
 
+    /// Stores `view` as the metadata of the `listed` snapshot.
+    pub(super) async fn record(&mut self, listed: &StoredSnapshot, view: &SnapshotView) {
+        if listed.place != S3 {
+            if let Ok(server) = self.server(&listed.place) {
+                server.store_metadata(view).await;
+            }
+        // Keys that may only read are enough to verify an intact snapshot.
+        } else if let Some(bucket) =
+            self.bucket.as_ref().filter(|_| view.problem != listed.view.problem)
+            && let Err(error) =
+                bucket.write_marker(&view.name, &serde_json::json!(view).to_string()).await
+        {
+            self.problems.push(SnapshotError::S3(error).into());
+        }
+    }
+
     pub(super) async fn lineage(&mut self) -> Lineage {
         let mut disks = Vec::new();
         for server in &mut self.servers {

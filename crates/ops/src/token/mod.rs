@@ -269,7 +269,7 @@ pub(crate) async fn refresh(
 pub fn read_password(path: &Path) -> Result<Secret, Failure> {
     let text =
         std::fs::read_to_string(path).map_err(|error| cluster_state::io_failure(path, &error))?;
-    let token = Token::parse(&text).map_err(|error| {
+    let token = Token::parse(text.trim_prefix('\u{feff}')).map_err(|error| {
         Failure::new(ExitCode::BadInput, format!("{}: {error}", path.display()))
     })?;
     Ok(token.password)

@@ -10,13 +10,12 @@ use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::volumes::{self, files_for_restic};
 use k3sup_rs_volumes::{Backup, RepositoryReader, Request};
-use tempfile::TempDir;
 
 use super::forecast::Repository;
 use super::node::{self, NodeSession};
 use super::placement::HostVolumes;
 use crate::Context;
-use crate::snapshot::reader::private_directory;
+use crate::scratch::Scratch;
 
 /// The time that the control node gets for a listing. It may have no route to the nodes' storage.
 const CONTROL_NODE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -27,7 +26,7 @@ const ABSENT: &str = "the node has no repository; check `volume_backup.repositor
 pub(super) struct LocalAccess {
     pub(super) reader: RepositoryReader,
     /// The directory with the node's credential files, which is deleted on drop.
-    _root: TempDir,
+    _root: Scratch,
 }
 
 impl LocalAccess {
@@ -36,7 +35,7 @@ impl LocalAccess {
         host: &Host,
         node: &str,
     ) -> Result<Self, Failure> {
-        let (distribution, root) = (inventory.distribution, private_directory()?);
+        let (distribution, root) = (inventory.distribution, Scratch::create()?);
         let layout = Layout::new(distribution, Role::Agent, None);
         let config =
             node::settings(host)?.config(&inventory.cluster_name, node, distribution, &layout, "");

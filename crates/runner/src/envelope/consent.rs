@@ -15,6 +15,8 @@ pub(super) enum Risk {
     OlderCheckout,
     /// An empty cluster would take the place of an earlier one.
     EmptyCluster,
+    /// A change that cannot be undone would have no snapshot before it.
+    NoSnapshot,
 }
 
 impl Risk {
@@ -23,6 +25,7 @@ impl Risk {
             Self::Slip => envelope.accepts_inventory,
             Self::OlderCheckout => envelope.allows_older_checkout,
             Self::EmptyCluster => envelope.allows_empty_cluster,
+            Self::NoSnapshot => envelope.allows_no_snapshot,
         }
     }
 
@@ -31,6 +34,7 @@ impl Risk {
             Self::Slip => "Apply it anyway?",
             Self::OlderCheckout => "Apply the older checkout?",
             Self::EmptyCluster => "Create an empty cluster?",
+            Self::NoSnapshot => "Continue without a snapshot?",
         }
     }
 
@@ -40,6 +44,7 @@ impl Risk {
             Self::Slip => ("--accept-inventory", "this is what you want"),
             Self::OlderCheckout => ("--allow-older-checkout", "you want to revert that commit"),
             Self::EmptyCluster => ("--allow-empty-cluster", "you want to start without the data"),
+            Self::NoSnapshot => ("--allow-no-snapshot", "this command is the repair"),
         };
         refusal.or(Remedy::again_with(option).when(condition)).nothing_changed().into()
     }

@@ -1,7 +1,7 @@
 //! Keeps `up` from putting an empty cluster in the place of an earlier one without the user's consent.
 
 use k3sup_rs_cluster::bootstrap::Action;
-use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
@@ -21,7 +21,7 @@ fn ways_back() -> [Remedy; 2] {
     ]
 }
 
-/// Names the snapshots of an earlier cluster, and stops a run that would put an empty one in its place.
+/// Stops a run that would put an empty cluster in the place of an earlier one.
 pub(super) async fn check(
     run: &Run<'_>,
     envelope: &Envelope,
@@ -36,19 +36,35 @@ pub(super) async fn check(
             state.history.applied.as_ref().is_some_and(|it| !it.hosts.is_empty()),
         )
     };
-    if initializes || is_new {
-        snapshot.mention_existing().await;
-    }
-    if !has_run {
-        return Ok(());
-    }
-    if !initializes {
-        return refuse_to_move_the_agents(run, envelope);
-    }
+    let earlier = if initializes || is_new { snapshot.find_earlier().await } else { None };
     let [put_back, restore] = ways_back();
-    let message =
-        "no server has the cluster's data any more, so `up` can only create an EMPTY cluster";
-    consent::require(run, envelope, Risk::EmptyCluster, Refusal::new(message, put_back).or(restore))
+    let refusal = match earlier {
+        Some(earlier) => {
+            let message = format!(
+                "S3 has snapshots of an earlier cluster, such as {}, but `up` can only create an EMPTY cluster",
+                earlier.name
+            );
+            let restore =
+                Remedy::run(&format!("restore {}", earlier.location)).to("bring that cluster back");
+            let separate = Remedy::manual("set another `snapshot.s3.folder`").then_again();
+            let mut refusal = Refusal::new(message, restore).or(separate.to("create a new one"));
+            if has_run {
+                refusal = refusal.or(put_back);
+            }
+            // K3s prunes by folder and name, whichever cluster has saved a snapshot.
+            if envelope.inventory.distribution == Distribution::K3s {
+                return Err(refusal.nothing_changed().into());
+            }
+            refusal
+        }
+        None if !has_run => return Ok(()),
+        None if !initializes => return refuse_to_move_the_agents(run, envelope),
+        None => {
+            let message = "no server has the cluster's data any more, so `up` can only create an EMPTY cluster";
+            Refusal::new(message, put_back).or(restore)
+        }
+    };
+    consent::require(run, envelope, Risk::EmptyCluster, refusal)
 }
 
 /// Refuses to join the agents to a cluster that a server has created by itself, at a boot without its data. They would

@@ -52,6 +52,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_cluster::health::Applications;
 use k3sup_rs_cluster::safety::SafetyRule;
+use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 pub(crate) use observation::reads;
@@ -90,6 +91,8 @@ pub struct Envelope {
     pub allows_older_checkout: bool,
     /// Whether the user wants an empty cluster in the place of one whose data no server has.
     pub allows_empty_cluster: bool,
+    /// Whether a change may proceed if its safety snapshot fails.
+    pub allows_no_snapshot: bool,
     /// Whether the user wants the changes even if they harm the applications.
     pub keeps_changes: bool,
     /// Whether the user wants to be asked nothing. That accepts no risk.
@@ -149,6 +152,7 @@ impl Envelope {
             accepts_inventory: false,
             allows_older_checkout: false,
             allows_empty_cluster: false,
+            allows_no_snapshot: false,
             keeps_changes: false,
             assume_yes: false,
             from_cluster: None,
@@ -186,6 +190,13 @@ impl Envelope {
     /// regard to the inventory's cluster.
     pub fn targets_only_strangers(&self) -> bool {
         !self.state.lock().strangers.is_empty()
+    }
+
+    /// Returns whether all servers have answered, and no host has a node.
+    pub fn lacks_cluster(&self) -> bool {
+        let observed = &self.state.lock().observed;
+        observed.installed.is_empty()
+            && self.inventory.servers().all(|server| observed.records.contains_key(&server.name))
     }
 
     /// Completes the command's goal.
@@ -233,12 +244,12 @@ impl Envelope {
 
 /// Saves the snapshot that precedes a command's changes.
 pub trait SafetySnapshot {
-    /// Saves it, and reports the result to the user.
-    fn save(&self) -> LocalBoxFuture<'_, ()>;
+    /// Saves it, and tells the user its name.
+    fn save(&self) -> LocalBoxFuture<'_, Result<(), Failure>>;
 
-    /// Tells the user of the snapshots that outlast the hosts, before an empty cluster is created.
-    fn mention_existing(&self) -> LocalBoxFuture<'_, ()> {
-        Box::pin(async {})
+    /// Returns the newest snapshot that outlasts the hosts, before an empty cluster is created.
+    fn find_earlier(&self) -> LocalBoxFuture<'_, Option<SnapshotView>> {
+        Box::pin(async { None })
     }
 }
 

@@ -8,8 +8,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::snapshots::CHANGE_SAFETY_RETENTION;
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
+use super::consent::{self, Risk};
 use super::goal::Goal;
 use super::history::{History, OperationRecord};
 use super::identity::HostIdentity;
@@ -82,9 +84,11 @@ pub(super) async fn start(
     envelope.state.lock().locks.extend(run.lock.paths(&run.hosts));
     if !envelope.is_recorded(run) {
         let spec = envelope.spec;
-        if !spec.is_recorded() && spec.snapshot == SnapshotPolicy::IfPossible {
+        if !spec.is_recorded()
+            && matches!(spec.snapshot, SnapshotPolicy::IfPossible | SnapshotPolicy::Required)
+        {
             if is_serving {
-                snapshot.save().await;
+                save_snapshot(run, envelope, snapshot).await?;
             } else {
                 run.context
                     .warn("no snapshot is saved, because the store has no leader".to_owned());
@@ -99,27 +103,51 @@ pub(super) async fn start(
     }
     observe(run, Depth::Files).await;
     let observation = Observation::of(run);
-    let needs_snapshot = {
-        let mut state = envelope.state.lock();
+    let (entry, needs_snapshot) = {
+        let state = envelope.state.lock();
         require_unchanged(run, &state.history, &observation.history().0)?;
         let entry = envelope.entry(run, &state, None);
         // Only the snapshot of the first attempt shows the cluster before any of the changes.
         let spares_first = state.history.attempts(&entry.command_line) < CHANGE_SAFETY_RETENTION;
+        let needs_snapshot = match envelope.spec.snapshot {
+            SnapshotPolicy::IfPossible | SnapshotPolicy::Required => spares_first,
+            SnapshotPolicy::IfDestructive => state.plan.is_destructive,
+            SnapshotPolicy::Never(_) => false,
+        };
+        (entry, needs_snapshot)
+    };
+    // A run that ends at its snapshot must not count as an attempt.
+    if needs_snapshot && is_serving {
+        save_snapshot(run, envelope, snapshot).await?;
+    }
+    {
+        let mut state = envelope.state.lock();
         state.history.record(entry);
         state.history.serial = state.history.serial.saturating_add(1);
         state.has_started = true;
-        match envelope.spec.snapshot {
-            SnapshotPolicy::IfPossible => spares_first,
-            SnapshotPolicy::IfDestructive => state.plan.is_destructive,
-            SnapshotPolicy::Never(_) => false,
-        }
-    };
-    // A run that is killed during its snapshot must not count as an attempt.
-    if needs_snapshot && is_serving {
-        snapshot.save().await;
     }
     write(run, changes(run, envelope, &observation, false)).await;
     Ok(())
+}
+
+async fn save_snapshot(
+    run: &Run<'_>,
+    envelope: &Envelope,
+    snapshot: &dyn SafetySnapshot,
+) -> Result<(), Failure> {
+    let Err(failure) = snapshot.save().await else { return Ok(()) };
+    let message = format!("no snapshot could be saved first: {}", failure.message);
+    if envelope.spec.snapshot == SnapshotPolicy::IfPossible {
+        run.context.warn(message);
+        return Ok(());
+    }
+    let repair = Remedy::manual("remove that cause").then_again();
+    consent::require(
+        run,
+        envelope,
+        Risk::NoSnapshot,
+        Refusal::new(run.context.masker.mask(&message), repair),
+    )
 }
 
 /// Refuses to carry out a plan that predates another operator's change.

@@ -137,8 +137,10 @@ impl SettingsPolicy {
 /// The snapshot that precedes a command's changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotPolicy {
-    /// One is saved if the store serves. The command may be the repair, so a failure is a warning.
+    /// One is saved if the store serves. The command deletes nothing, so it does not depend on it.
     IfPossible,
+    /// One is saved if the store serves, and the command waits for it.
+    Required,
     /// The same, if the plan deletes objects or installs another release of K3s.
     IfDestructive,
     /// The envelope saves none, for this reason.
@@ -319,7 +321,7 @@ specifications! {
         needs: &[Phase::ReadWorkloads],
         restarts: UP_FOLLOWS,
         confirm: Step::Always,
-        snapshot: SnapshotPolicy::IfPossible,
+        snapshot: SnapshotPolicy::Required,
         verify: Step::Always,
     }
     REPLACE "replace" {
@@ -332,7 +334,7 @@ specifications! {
         needs: &[Phase::ReadWorkloads],
         restarts: UP_FOLLOWS,
         confirm: Step::Always,
-        snapshot: SnapshotPolicy::IfPossible,
+        snapshot: SnapshotPolicy::Required,
         verify: Step::Always,
     }
     ROTATE_CERTIFICATES "certificate rotate" {
@@ -364,7 +366,7 @@ specifications! {
         needs: &[Phase::RequireAllNodes],
         restarts: RestartPolicy::K3sNodes(RestartKind::Service),
         confirm: Step::Always,
-        snapshot: SnapshotPolicy::IfPossible,
+        snapshot: SnapshotPolicy::Required,
         verify: Step::Always,
     }
     ENCRYPT_SECRETS "secrets-encrypt enable" {
@@ -390,7 +392,7 @@ specifications! {
         needs: &[],
         restarts: RestartPolicy::K3sServers(RestartKind::Service),
         confirm: Step::Always,
-        snapshot: SnapshotPolicy::IfPossible,
+        snapshot: SnapshotPolicy::Required,
         verify: Step::Always,
     }
     ROTATE_TOKEN "token rotate" {
@@ -442,7 +444,7 @@ specifications! {
         needs: &[],
         restarts: RESTARTS_NO_NODE,
         confirm: Step::Always,
-        snapshot: SnapshotPolicy::IfPossible,
+        snapshot: SnapshotPolicy::Required,
         verify: STOPS_NO_NODE,
     }
     DEFRAG "defrag" {

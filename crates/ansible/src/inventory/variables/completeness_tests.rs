@@ -15,7 +15,7 @@ use crate::template::{Engine, Var, Vars};
 /// The variables and functions that the program provides to its playbooks and templates.
 const INTERNAL: &str = "k3sup_api_host k3sup_api_servers k3sup_files k3sup_host_paths k3sup_public_files kubernetes_node kubernetes_source \
     k3sup_agent_batch k3sup_vip k3sup_vip_installed k3sup_vip_previous k3sup_setting k3sup_timeout k3sup_rollout k3sup_stale_token_files k3sup_joining_hosts \
-    k3sup_creates_cluster k3sup_dependent_servers k3sup_kept_paths k3sup_late_volume_hosts k3sup_restic k3sup_volume_config k3sup_volume_mount k3sup_volume_restore \
+    k3sup_creates_cluster k3sup_delete_snapshots k3sup_dependent_servers k3sup_kept_paths k3sup_late_volume_hosts k3sup_restic k3sup_volume_config k3sup_volume_mount k3sup_volume_restore \
     k3sup_helm k3sup_is_user_data k3sup_new_release k3sup_outdated_agents k3sup_power_off k3sup_previous_files k3sup_repair k3sup_repairs \
     k3sup_kernel_settings k3sup_plans_kernel k3sup_ready_servers first groups inventory_hostname item k3s_after_restore \
     k3s_ca_path k3s_command k3s_config k3s_datastore k3s_environment k3s_external \

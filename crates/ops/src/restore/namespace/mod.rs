@@ -100,10 +100,11 @@ pub async fn prepare<'a>(
 
 /// Returns the command-line options that select `scope` within its namespace.
 fn options_of(scope: &Scope) -> Vec<String> {
-    let Scope { namespace: _, into, only, exclude, overwrite, drop_unknown_fields } = scope;
+    let Scope { namespace: _, into, only, exclude, overwrite, drop_unknown_fields, live } = scope;
     let mut options = Vec::from_iter(into.as_ref().map(|name| format!("--into={name}")));
     options.extend(only.iter().map(|selector| format!("--only={selector}")));
     options.extend(exclude.iter().map(|selector| format!("--exclude={selector}")));
+    options.extend(live.then(|| "--live".to_owned()));
     options.extend(overwrite.then(|| "--overwrite".to_owned()));
     options.extend(drop_unknown_fields.then(|| "--drop-unknown-fields".to_owned()));
     options

@@ -1,13 +1,15 @@
 //! Finds the snapshot that has the objects to restore.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_backup::namespace::{Scope, Selection, select};
 use k3sup_rs_cluster::snapshots::is_safety_snapshot;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::list_problems;
+use crate::failures;
 use crate::snapshot::reader::{SnapshotReader, is_file_or_url};
+use crate::snapshot::selection::require_latest;
 use crate::snapshot::{S3, SnapshotOrigin};
 
 pub(super) struct SearchResult {
@@ -40,7 +42,8 @@ async fn find_newest(
     reader: &mut SnapshotReader<'_>,
     scope: &Scope,
 ) -> Result<SearchResult, Failure> {
-    let mut candidates = reader.list("latest").await?;
+    let (mut candidates, unlisted) = reader.list("latest").await?;
+    let mut unread = BTreeMap::new();
     candidates.retain(|it| !is_safety_snapshot(&it.view.name));
     candidates.sort_by_key(|it| (it.view.created_unix_s, it.place != S3, it.view.revision));
     let (mut notes, mut seen) = (Vec::new(), BTreeSet::new());
@@ -54,10 +57,12 @@ async fn find_newest(
             // Another location may have an intact copy.
             Err(failure) => {
                 notes.push(format!("skipped {}", failure.message));
+                unread.insert(name, failure.message);
                 continue;
             }
         };
         seen.insert(name);
+        unread.remove(name);
         let selection = select(&snapshot.contents, scope);
         let namespace = &scope.namespace;
         match selection.shortfall() {
@@ -66,6 +71,8 @@ async fn find_newest(
                 "skipped {name}, which was taken while {namespace} was being deleted or restored"
             )),
             None => {
+                let doubts = unread.into_values().chain(failures::messages(&unlisted));
+                require_latest(name, &doubts.collect::<Vec<_>>())?;
                 notes.push(format!("{name} is the newest snapshot that has the objects"));
                 return Ok(SearchResult { origin: snapshot.origin, selection, notes });
             }

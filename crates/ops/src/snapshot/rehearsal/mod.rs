@@ -12,15 +12,13 @@ use k3sup_rs_core::pki::{Authority, CertificatePurpose, LeafSpec, files};
 use k3sup_rs_node::etcd::server::Server;
 use k3sup_rs_volumes::BackupChoice;
 use serde::Serialize;
-use tempfile::TempDir;
 
 use self::api_server::ApiServer;
 pub use self::listing::KindCount;
-use super::reader::{
-    OpenSnapshot, SnapshotAccess, SnapshotOrigin, SnapshotReader, private_directory,
-};
+use super::reader::{OpenSnapshot, SnapshotAccess, SnapshotOrigin, SnapshotReader};
 use crate::cluster_state::io_failure;
 use crate::context::Context;
+use crate::scratch::Scratch;
 use crate::volume::placement::Placement;
 use crate::volume::restore::choice_for;
 use crate::volume::{self, VolumeRehearsal, VolumeRehearsalRequest};
@@ -180,7 +178,7 @@ pub async fn rehearse(context: &Context, request: &RehearsalRequest) -> Result<R
 /// The private directory of a copy, with credentials of its own. Those of the cluster are not used,
 /// so that neither can accept a client of the other.
 struct Workspace {
-    directory: TempDir,
+    directory: Scratch,
     /// The path of the CA's certificate.
     ca: String,
     /// The path of the certificate that the store, the API server and the administrator share.
@@ -199,7 +197,7 @@ impl Workspace {
         let issued = Authority::create("rehearsal-ca").and_then(|ca| Ok((ca.issue(&leaf)?, ca)));
         let (pair, ca) =
             issued.map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;
-        let directory = private_directory()?;
+        let directory = Scratch::create()?;
         Ok(Self {
             ca: write(directory.path(), "ca.crt", ca.certificate())?,
             certificate: write(directory.path(), "tls.crt", &pair.certificate)?,

@@ -65,8 +65,9 @@ impl EventSink for Screen {
 
 /// Counts the snapshots.
 impl SafetySnapshot for Cell<u32> {
-    fn save(&self) -> LocalBoxFuture<'_, ()> {
-        Box::pin(async { self.set(self.get() + 1) })
+    fn save(&self) -> LocalBoxFuture<'_, Result<(), Failure>> {
+        self.set(self.get() + 1);
+        Box::pin(async { Ok(()) })
     }
 }
 

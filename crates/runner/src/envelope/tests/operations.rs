@@ -128,8 +128,11 @@ fn every_command_saves_and_verifies_as_its_policy_says() {
             Ok(())
         });
         let outcome = (result.is_err(), project.snapshots.get() == 1, locked_servers(&project));
-        let expected =
-            (spec.verify == Step::Always, spec.snapshot == SnapshotPolicy::IfPossible, 0);
+        let expected = (
+            spec.verify == Step::Always,
+            matches!(spec.snapshot, SnapshotPolicy::IfPossible | SnapshotPolicy::Required),
+            0,
+        );
         assert_eq!(outcome, expected, "{}", spec.command);
     }
 }

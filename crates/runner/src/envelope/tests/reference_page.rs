@@ -47,7 +47,8 @@ fn row(spec: &OperationSpec) -> String {
         RestartPolicy::Never(reason) => &step(Step::Never(reason)),
     };
     let snapshot = match spec.snapshot {
-        SnapshotPolicy::IfPossible => "Yes".to_owned(),
+        SnapshotPolicy::IfPossible => "If possible".to_owned(),
+        SnapshotPolicy::Required => "Yes".to_owned(),
         SnapshotPolicy::IfDestructive => "If it deletes objects or changes K3s".to_owned(),
         SnapshotPolicy::Never(reason) => step(Step::Never(reason)),
     };
