@@ -97,6 +97,9 @@ impl ExecHostResult {
         if !rest.is_empty() && !self.result.contains_key("stdout") {
             parts.push(k3sup_rs_core::yaml::to_text(&Json::Object(rest)).unwrap_or_default());
         }
+        if self.result.get("truncated") == Some(&Json::Bool(true)) {
+            parts.push("… (cut: the output exceeds the limit)".to_owned());
+        }
         parts.retain(|part| !part.trim().is_empty());
         parts.iter().map(|part| clean(part.trim_end())).collect::<Vec<_>>().join("\n")
     }
@@ -158,6 +161,8 @@ mod tests {
             "a, c:\nup\n\nb (exit code 3):\nno\n\nd (UNREACHABLE):\nno route\n\ne (ok):\nping: pong"
         );
         assert_eq!(text(&[up("a")], Style::default()), "up");
+        let long = ExecHostResult::new("a", json!({ "rc": 0, "stdout": "1", "truncated": true }));
+        assert!(text(&[long], Style::default()).starts_with("1\n… (cut"));
         let silent = |host| ExecHostResult::new(host, json!({ "rc": 0, "stdout": "" }));
         assert_eq!(text(&[silent("a"), silent("b")], Style::default()), "a, b: no output");
         let codes = results.map(|result| result.code());

@@ -128,7 +128,12 @@ fn a_compressed_snapshot_is_read_from_s3_while_the_cluster_is_down() {
 
     let url = format!("s3://{}/lab/{first}", s3.bucket);
     assert_has(&lab.exits(0, &format!("snapshot show {url} secrets")), &["shop"]);
-    assert_has(&lab.exits(0, &format!("snapshot diff {url} latest")), &["added    Secret blog/db"]);
+    // The server may have a newer snapshot than S3.
+    assert_has(&lab.exits(6, &format!("snapshot diff {url} latest")), &[&format!("name {second}")]);
+    assert_has(
+        &lab.exits(0, &format!("snapshot diff {url} {second}")),
+        &["added    Secret blog/db"],
+    );
     assert_has(
         &lab.exits(0, "snapshot rehearse --from s3"),
         &[&second, "the token opens its bootstrap data"],

@@ -104,6 +104,7 @@ fn the_context_of_another_cluster_stays() {
     let path = project.path("config");
     let refusal = merge_into(&path, &fetched(), false).unwrap_err().to_string();
     assert!(refusal.contains("at https://old") && refusal.contains("--context"), "{refusal}");
+    assert!(refusal.contains(&format!("KUBECONFIG={} kubectl", path.display())), "{refusal}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), other);
 
     let renamed = serde_json::from_str(&fetched().to_string().replace("home", "new")).unwrap();

@@ -74,6 +74,7 @@ fn init_writes_a_valid_inventory_and_keeps_an_existing_one() {
     project.run(init, 0, &["Wrote inventory.yaml", "k3sup-rs up"]);
     project.run("init --servers other --cluster-name a", 5, &["use '--name'"]);
     project.run("snapshot fetch latest -o a.age", 5, &["use '--file'"]);
+    project.run("kubeconfig --server 192.0.2.11", 5, &["not an HTTPS URL"]);
     project.run("init --servers other", 5, &["already exists", "--overwrite"]);
     let listed = project.run("inventory list", 0, &["192.0.2.11", "007", "ops@[2001:db8::1]:2222"]);
     assert!(!listed.contains("warning"), "{listed}");

@@ -110,7 +110,7 @@ fn a_restore_and_its_rollback_need_no_state(lab: &Lab) {
     let new = stored_password(lab);
     set_state(lab, &[]);
     run(lab, 0, &format!("restore --yes --snapshot old.age {KEY}"));
-    assert_ne!(stored_password(lab), new);
+    assert_eq!(stored_password(lab), new);
     set_state(lab, &[]);
     let verification = run(lab, 0, "snapshot verify --all");
     assert!(

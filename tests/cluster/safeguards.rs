@@ -149,6 +149,8 @@ fn up_reverts_no_commit_by_itself() {
 #[ignore = "slow: run `cargo xtask test`"]
 fn the_exit_code_is_the_result() {
     let lab = Lab::new(1, 0);
+    // This starts the host.
+    lab.ok(["exec", "-i", lab.inventory_path(), "--", "true"]);
     assert!(lab.refused("stop", &[], 5).contains("no cluster to stop"));
     let unread = |args: &[&str]| {
         let (reader, writer) = std::io::pipe().unwrap();
@@ -184,10 +186,17 @@ fn a_running_cluster_refuses_a_new_misspelt_setting() {
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn a_replaced_first_server_leaves_nothing_unfinished() {
+fn a_replaced_first_server_is_finished_and_keeps_its_snapshots() {
     let lab = Lab::new(3, 0);
     lab.up(&[]);
+    lab.ok(["snapshot", "save", "-i", lab.inventory_path()]);
     lab.operate_ok(&["replace", "server1"]);
     let status = shown(&lab.run(["status", "-i", lab.inventory_path()]));
     assert!(!status.contains("unfinished"), "{status}");
+
+    lab.operate_ok(&["reset"]);
+    let kept = lab.host_dir("server1").join("var/lib/k3sup/server").read_dir().unwrap().flatten();
+    let mut snapshots =
+        kept.flat_map(|it| it.path().join("snapshots").read_dir().unwrap().flatten());
+    assert!(snapshots.any(|it| it.file_name().to_string_lossy().starts_with("on-demand-")));
 }

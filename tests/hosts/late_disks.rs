@@ -124,7 +124,7 @@ fn the_advice_for_an_empty_cluster_returns_the_data(fleet: &Fleet) {
     assert!(
         text.contains("run `k3sup-rs stop")
             && text.contains(
-                "; then mount that disk, or move the directory back; then run `k3sup-rs start"
+                "; then mount that disk, or put the directory in the place of the new one; then run `k3sup-rs start"
             ),
         "{text}"
     );

@@ -116,7 +116,7 @@ fn commands_find_an_adopted_server_with_its_own_data_directory_port_and_bind_add
 
     // The directory is the user's choice, so it may hold more than K3s's files.
     std::fs::write(data_dir.join("notes.txt"), "mine").unwrap();
-    others.operate(&["reset"]);
+    others.operate(&["reset", "--delete-snapshots"]);
     let left: Vec<_> =
         data_dir.read_dir().unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(left, ["notes.txt"]);

@@ -100,7 +100,9 @@ pub(super) fn an_undefined_variable_deletes_nothing(lab: &Lab) {
     for variables in
         ["site: one", "manifests: null", "manifest: [a]", "manifests: [], manifest: [a]"]
     {
-        assert_contains(&up(lab, variables, &[], 0), "ConfigMap prices is not pruned: `manifest");
+        // Accepting a misspelt name does not accept a deletion.
+        let output = up(lab, variables, &["--accept-inventory"], 0);
+        assert_contains(&output, "ConfigMap prices is not pruned: `manifest");
     }
     get(lab, "configmap prices");
     up(lab, "manifests: []", &[], 0);

@@ -62,6 +62,14 @@ impl Kubeconfig {
 
 /// Fetches the kubeconfig of the cluster.
 pub async fn get(context: &Context, request: &KubeconfigRequest) -> Result<Kubeconfig, Failure> {
+    // kubectl would send plain HTTP to port 80.
+    if let Some(server) = request.server.as_ref().filter(|url| !url.starts_with("https://")) {
+        return Err(Failure::new(
+            ExitCode::BadInput,
+            format!("the server {server} is not an HTTPS URL"),
+        )
+        .hint("write it like https://api.example.com:6443"));
+    }
     let inventory = context.inventory()?;
     if !kubernetes::is_enabled(&inventory) {
         let reason =

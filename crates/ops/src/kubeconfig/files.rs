@@ -44,7 +44,12 @@ pub fn merge_into_list(paths: &[PathBuf], config: &Json, switch: bool) -> Result
     let (contents, documents): (Vec<_>, Vec<_>) = files?.into_iter().unzip();
     if let Some((context, server)) = foreign_context(&documents, config) {
         let message = format!("the context {context} belongs to another cluster, at {server}");
-        let delete = format!("run `kubectl config delete-context {}`", shell_words::quote(context));
+        let files = std::env::join_paths(paths).unwrap_or_default();
+        let delete = format!(
+            "run `KUBECONFIG={} kubectl config delete-context {}`",
+            shell_words::quote(&files.to_string_lossy()),
+            shell_words::quote(context)
+        );
         return Err(Refusal::new(message, Remedy::again_with("--context NAME").to("keep both"))
             .or(Remedy::manual(delete).then_again().when("that cluster no longer exists"))
             .nothing_changed()

@@ -12,7 +12,8 @@ use crate::token::configured_token;
 
 /// Returns the ways back to the earlier cluster. They also work once an empty one runs.
 fn ways_back() -> [Remedy; 2] {
-    let put_back = Remedy::manual("mount that disk, or move the directory back");
+    let put_back =
+        Remedy::manual("mount that disk, or put the directory in the place of the new one");
     let put_back = Remedy::run("stop").then(put_back).then(Remedy::run("start"));
     let restore = Remedy::manual("run `k3sup-rs restore` with one of its snapshots");
     [

@@ -201,12 +201,13 @@ fn deliberate_edits_need_no_flag() {
 #[test]
 fn a_run_on_some_hosts_does_not_hide_a_slip_from_the_others() {
     let mut project = cluster(SNAPSHOT);
-    // A name that is close to a setting's would stop the first run too.
-    project.edit(SITE, "snapshot", "archive");
+    project.edit(SITE, "snapshot", "snapshto");
     project.options.limit = Some("agents".to_owned());
+    project.assert_refused("nothing uses `snapshto`");
+    project.accepts_inventory = true;
     project.up().unwrap();
-    project.options.limit = None;
-    project.assert_refused("`archive` is new");
+    (project.options.limit, project.accepts_inventory) = (None, false);
+    project.assert_refused("`snapshto` is new");
 }
 
 #[test]
