@@ -264,7 +264,11 @@ impl RaftShared {
                 ClientWriteError::LogEntryDiscarded(_) => {
                     return Err(ConsensusError::LeaderChanged);
                 }
-                ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
+                // A new leader must first commit an entry of its own term.
+                ClientWriteError::ChangeMembershipError(
+                    ChangeMembershipError::InProgress(_)
+                    | ChangeMembershipError::UncommittedLeaderLog(_),
+                ) => {
                     sleep(RETRY_PAUSE).await;
                 }
                 ClientWriteError::ChangeMembershipError(
