@@ -58,7 +58,8 @@ fn logs_are_merged_masked_and_followed_across_a_reboot() {
 
     let path = lab.dir.path().join("followed");
     let mut command = lab.command(["logs", "-i", lab.inventory_path(), "-fc", "kubelet", "-ojson"]);
-    let _follower = KillOnDrop(command.stdout(File::create(&path).unwrap()).spawn().unwrap());
+    command.stdout(File::create(&path).unwrap()).stderr(std::process::Stdio::null());
+    let _follower = KillOnDrop(command.spawn().unwrap());
     let followed = |last: &str| {
         wait_for(last, || {
             let text = fs::read_to_string(&path).unwrap();
