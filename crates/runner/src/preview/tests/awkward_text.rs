@@ -156,6 +156,7 @@ fn no_value_changes_the_structure_of_a_file() {
             for (name, value) in [
                 ("k3sup_vip", vrrp_instance()),
                 ("k3sup_vip_check", json!("/check")),
+                ("k3sup_mounts", json!({ "stdout_lines": ["/mnt/a"] })),
                 ("admin_kubeconfig", json!("/admin")),
                 ("kubectl_binary", json!("/k3s")),
                 ("enter", json!(false)),
