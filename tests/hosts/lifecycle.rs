@@ -202,7 +202,8 @@ fn keeps_secrets(fleet: &Fleet, canaries: &Canaries) {
 
 /// Checks that `reset` returns every host to its state before `up`.
 fn leaves_no_trace(fleet: &Fleet, before: &BTreeMap<String, Tree>) {
-    fleet.ok("reset", &["--yes"]);
+    // The schedule may have fired during the test.
+    fleet.ok("reset", &["--yes", "--delete-snapshots"]);
     let mut left = Vec::new();
     for machine in fleet.machines() {
         let differences = before[&machine.name].differences(&Tree::of(machine), machine);
