@@ -142,7 +142,7 @@ pub fn options(known: &Path, mode: HostKeyMode, executor: &str) -> ConnectOption
     let known = known.to_owned();
     let files = vec![known.clone()];
     ConnectOptions {
-        host_keys: HostKeys { files, learn_into: Some(known), hashed: false, mode },
+        host_keys: HostKeys { files, learn_into: Some(known), share_in: None, hashed: false, mode },
         keys: Arc::new(KeyRing::new(PathBuf::from("/nonexistent"))),
         executor: Executor::from_path(executor),
         ..ConnectOptions::new()

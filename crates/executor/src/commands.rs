@@ -21,6 +21,8 @@ use tokio::time::timeout;
 
 use crate::users;
 
+use crate::terminal::Terminal;
+
 /// The timeout for commands that do not specify one.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(600);
 
@@ -43,7 +45,10 @@ pub async fn run(spec: &CommandSpec) -> HostResult<Output> {
     let started_at = SystemTime::now();
     let substituted = substitute_host_values(spec)?;
     let spec = substituted.as_ref().map_or(spec, |(spec, _)| spec);
-    let mut child = spawn(spec).await?;
+    // sshd, too, runs the command without a terminal if the host has none to give.
+    let terminal =
+        (spec.terminal && is_on_path("setsid")).then(Terminal::open).and_then(Result::ok);
+    let mut child = spawn(spec, terminal.as_ref()).await?;
     let limit = match spec.timeout_ms {
         0 => TIMEOUT_DEFAULT,
         millis => Duration::from_millis(millis),
@@ -202,8 +207,9 @@ pub(crate) fn is_on_path(name: &str) -> bool {
     std::env::split_paths(&search_path()).any(|dir| dir.join(name).is_file())
 }
 
-async fn spawn(spec: &CommandSpec) -> HostResult<Child> {
-    let Some((program, arguments)) = spec.argv.split_first() else {
+async fn spawn(spec: &CommandSpec, terminal: Option<&Terminal>) -> HostResult<Child> {
+    let argv = terminal.map_or_else(|| spec.argv.clone(), |it| it.attach(&spec.argv));
+    let Some((program, arguments)) = argv.split_first() else {
         return Err(HostError::other("the command is empty"));
     };
     let path = search_path();
@@ -215,8 +221,11 @@ async fn spawn(spec: &CommandSpec) -> HostResult<Child> {
         .stdin(if spec.stdin.is_some() { Stdio::piped() } else { Stdio::null() })
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .process_group(0)
         .kill_on_drop(true);
+    // A new session is a new group too, but the leader of a group cannot start one.
+    if terminal.is_none() {
+        command.process_group(0);
+    }
     if let Some(directory) = &spec.cwd {
         command.current_dir(directory);
     }
@@ -406,5 +415,14 @@ mod tests {
         let error = run(&elsewhere).await.unwrap_err();
         assert!(error.message.contains("/no/such/place"), "{error}");
         assert!(run(&CommandSpec::default()).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_command_with_a_terminal_keeps_its_pipes() {
+        let argv =
+            ["sh", "-c", "seq 99999 >/dev/tty && echo out && echo err >&2"].map(str::to_owned);
+        let spec = CommandSpec { argv: argv.into(), terminal: true, ..CommandSpec::default() };
+        let Output { stdout, stderr, .. } = run(&spec).await.unwrap();
+        assert_eq!([&stdout[..], &stderr[..]], [b"out\n", b"err\n"]);
     }
 }

@@ -24,6 +24,7 @@ pub mod ports;
 mod serve;
 mod services;
 mod stdio;
+mod terminal;
 mod umask;
 mod users;
 

@@ -17,7 +17,8 @@ use crate::inventory_source;
 
 /// The settings that give connection variables their defaults. Of a variable's aliases, this is the
 /// one with the lowest precedence, so that the inventory overrides it under any name.
-const CONNECTION_SETTINGS: [(&str, &str); 5] = [
+const CONNECTION_SETTINGS: [(&str, &str); 6] = [
+    ("sh.remote_tmp", "ansible_remote_tmp"),
     ("ssh.port", "ansible_port"),
     ("ssh.timeout", "ansible_timeout"),
     ("ssh.ssh_args", "ansible_ssh_args"),

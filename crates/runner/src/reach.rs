@@ -4,7 +4,7 @@
 //! host key settings, whose own names clash with the SSH client's types.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -13,8 +13,9 @@ use k3sup_rs_ansible::inventory::{
     Ssh, resolve_connection,
 };
 use k3sup_rs_ansible::plan::become_words;
-use k3sup_rs_ansible::template::{Var, Vars};
+use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_lab::LabHost;
 use k3sup_rs_ssh::config::{LocalUser, Options, Settings, SshConfig};
 use k3sup_rs_ssh::hostkey::HostKeyMode;
@@ -28,6 +29,10 @@ use parking_lot::Mutex;
 use super::context::Connector;
 use crate::hosts::fleet::{Fleet, FleetHost};
 use crate::hosts::ssh_arguments;
+
+/// The file beside an inventory with its hosts' keys. Ansible and k3sup-rs skip this ending when they read a
+/// directory of inventories.
+const SHARED_HOST_KEYS: &str = "known_hosts.txt";
 
 /// A callback that receives a host's name and its connection progress.
 pub type ProgressCallback = Arc<dyn Fn(&str, Progress) + Send + Sync>;
@@ -103,6 +108,10 @@ pub struct InventoryConnector {
     /// The variables of the hosts, which configure privilege escalation.
     vars: BTreeMap<String, Vars>,
     lab: String,
+    /// The [`SHARED_HOST_KEYS`], if the inventory is on disk.
+    shared_host_keys: Option<PathBuf>,
+    /// The hosts that have a role. A playbook for other hosts leaves its directory alone.
+    cluster_hosts: BTreeSet<String>,
     login_options: LoginOptions,
     options: ConnectOptions,
     start_labs: bool,
@@ -145,6 +154,14 @@ impl InventoryConnector {
             trusted: configs.trusted,
             vars,
             lab,
+            shared_host_keys: (!inventory.built_in && Path::new(&inventory.file).exists())
+                .then(|| Path::new(&directory(inventory)).join(SHARED_HOST_KEYS)),
+            cluster_hosts: inventory
+                .hosts
+                .iter()
+                .filter(|it| it.role().is_some())
+                .map(|it| it.name.clone())
+                .collect(),
             login_options: login_options.clone(),
             options,
             start_labs,
@@ -207,10 +224,30 @@ impl InventoryConnector {
         address: (&str, u16),
     ) -> Result<Option<Tunnel>, RemoteError> {
         let Some(access) = self.hosts.get(name) else { return Ok(None) };
-        let (Connection::Ssh(target), route) = access.clone()?.transport.resolve().await? else {
+        let (Connection::Ssh(target), route) = self.route(name, access.clone()?.transport).await?
+        else {
             return Ok(None);
         };
         Tunnel::open(target, route, self.options.clone(), address).await
+    }
+
+    /// Resolves `transport`, and adds the keys beside the inventory unless the user keeps none.
+    async fn route(
+        &self,
+        name: &str,
+        transport: Transport,
+    ) -> Result<(Connection, Route), RemoteError> {
+        let (mut connection, route) = transport.resolve().await?;
+        let mut hop =
+            if let Connection::Ssh(target) = &mut connection { Some(target) } else { None };
+        while let Some((target, file)) = hop.zip(self.shared_host_keys.as_ref()) {
+            if let Some(keys) = target.host_keys.as_mut().filter(|it| it.learn_into.is_some()) {
+                keys.files.push(file.clone());
+                keys.share_in = self.cluster_hosts.contains(name).then(|| file.clone());
+            }
+            hop = target.via.as_deref_mut();
+        }
+        Ok((connection, route))
     }
 
     async fn session_at(
@@ -221,7 +258,7 @@ impl InventoryConnector {
         become_user: Option<&str>,
         options: &ConnectOptions,
     ) -> Result<Box<dyn Session>, RemoteError> {
-        let (connection, route) = access.transport.resolve().await?;
+        let (connection, route) = self.route(name, access.transport).await?;
         let escalation =
             become_user.map(|user| Become { user: user.to_owned(), ..access.escalation });
         let target = Target { name: name.to_owned(), connection, escalation };
@@ -235,14 +272,22 @@ impl InventoryConnector {
         let (callback, host) = (Arc::clone(&self.on_progress), name.to_owned());
         let on_progress = move |progress| callback(&host, progress);
         let command = become_command(&target, vars)?;
+        let options = ConnectOptions { remote_tmp: self.remote_tmp(vars), ..options.clone() };
         let mut session =
-            k3sup_rs_ssh::connect_by(&target, &route, &command, options, &on_progress).await?;
+            k3sup_rs_ssh::connect_by(&target, &route, &command, &options, &on_progress).await?;
         session.report_uploads(Box::new(on_progress));
         Ok(session)
     }
 }
 
 impl InventoryConnector {
+    fn remote_tmp(&self, vars: &Vars) -> String {
+        let mut vars = vars.clone();
+        vars.push_below(self.login_options.connection_vars.clone());
+        let value = |_| eval_host_var(&Engine::new(), &vars, "ansible_remote_tmp");
+        vars.get("ansible_remote_tmp").and_then(value).unwrap_or_default()
+    }
+
     /// Builds the access to a host that is not in the inventory, or whose login a play overrides.
     fn resolve_access(&self, host: &FleetHost) -> Result<Access, RemoteError> {
         let (name, vars) = (&host.name, host.connection_vars());

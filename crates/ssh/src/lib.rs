@@ -223,6 +223,7 @@ async fn lab_access(host: LabHost) -> Result<SshTarget, RemoteError> {
     let host_keys = HostKeys {
         files: vec![known_hosts_path.clone()],
         learn_into: Some(known_hosts_path),
+        share_in: None,
         hashed: false,
         mode: HostKeyMode::Yes,
     };

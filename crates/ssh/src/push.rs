@@ -42,10 +42,12 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
 /// because older coreutils do not use the CPU's SHA instructions. `mark` prints the stamp by which
 /// a verified `$f` is recognized later (docs/guide/ssh.md, "Integrity checks"): the boot ID and the
 /// file's metadata, which changes on any write. It prints nothing unless both are available. `note`
-/// writes the stamp to `$f.ok`.
+/// writes the stamp to `$f.ok`. The first argument of each script is `ansible_remote_tmp`, which becomes
+/// `$r` and is dropped.
 macro_rules! functions {
     () => {
         "\
+r=$1; shift; case $r in \"~\"|\"~/\"*) r=$HOME${r#?};; esac; \
 sum() { openssl dgst -sha256 -r 2>/dev/null || sha256sum 2>/dev/null || shasum -a 256; }; \
 mark() { b=; { read -r b < /proc/sys/kernel/random/boot_id; } 2>/dev/null; \
 v=$(stat -c \"%d %i %s %u %a %Y %Z %y %z\" \"$f\" 2>/dev/null) && [ \"$b\" ] && [ \"$v\" ] && \
@@ -66,13 +68,13 @@ const PROBE: &str = concat!(
 s=$1; k=$2; n=$3; u=$4; shift 4; \
 if [ \"$u\" ] && [ \"$u\" = \"$(id -un)\" ]; then \
 while [ \"$1\" ] && [ \"$1\" != -- ]; do shift; done; shift; u=; fi; \
-share() { for p in /var/tmp /tmp /dev/shm; do p=$p/k3sup-rs-$(id -u)-shared; g=$p/k3sup-rs-$k; \
+share() { for p in /var/tmp /tmp /dev/shm ${r:+\"$r\"}; do p=$p/k3sup-rs-$(id -u)-shared; g=$p/k3sup-rs-$k; \
 mkdir -m 711 \"$p\"; [ -L \"$p\" ] && continue; [ -d \"$p\" ] && [ -O \"$p\" ] || continue; \
 find \"$p\" -type f -mtime +30 -exec rm -f {} +; \
 cmp -s \"$f\" \"$g\" || { cp \"$f\" \"$g.$n\" && chmod 711 \"$g.$n\" && mv -f \"$g.$n\" \"$g\"; } && \
 [ -x \"$g\" ] && { f=$g; break; }; rm -f \"$g.$n\" \"$g\"; done; } 2>/dev/null; \
-for d in \"${XDG_CACHE_HOME:-${HOME:-/nonexistent}/.cache}/k3sup-rs\" -; do \
-[ \"$d\" = - ] && d=/var/tmp/k3sup-rs-$(id -u); \
+for d in \"${XDG_CACHE_HOME:-${HOME:-/nonexistent}/.cache}/k3sup-rs\" /var/tmp/ ${r:+\"$r/\"}; do \
+case $d in */) d=${d}k3sup-rs-$(id -u);; esac; \
 f=$d/k3sup-rs-$k; \
 if [ -O \"$d\" ] && [ -f \"$f\" ] && [ -x \"$f\" ] && [ -O \"$f\" ]; then \
 h=; [ -f \"$f.ok\" ] && [ -O \"$f.ok\" ] && read -r h < \"$f.ok\"; \
@@ -101,7 +103,7 @@ fail() { set -- $(df -Pk \"$o\" 2>/dev/null | tail -n 1); \
 if [ \"${4:-1024}\" -lt 1024 ] 2>/dev/null; then say \"failed space\"; else say \"failed write\"; fi; exit 1; }; \
 trap \"[ -z \\\"\\$t\\\" ] || rm -f \\\"\\$t\\\"\" 0; trap \"exit 1\" 1 2 13 15; \
 for d in \"${XDG_CACHE_HOME:-${HOME:-/nonexistent}/.cache}/k3sup-rs\" \
-\"/var/tmp/k3sup-rs-$(id -u)\"; do \
+\"/var/tmp/k3sup-rs-$(id -u)\" ${r:+\"$r/k3sup-rs-$(id -u)\"}; do \
 [ -L \"$d\" ] && continue; mkdir -p \"$d\" 2>/dev/null; \
 [ -d \"$d\" ] && [ -O \"$d\" ] && chmod 700 \"$d\" 2>/dev/null || continue; \
 t=$d/.k3sup-rs-$n.part; \
@@ -162,11 +164,11 @@ impl PushRequest {
 }
 
 /// Returns the command line that execs the executor, or reports that the host lacks it.
-pub(super) fn probe_command(mode: &LaunchMode, token: &LaunchToken) -> String {
+pub(super) fn probe_command(mode: &LaunchMode, token: &LaunchToken, remote_tmp: &str) -> String {
     let user = mode.user().unwrap_or_default();
     let sha256 = token.sha256.as_deref().unwrap_or_default();
     let argv = mode.argv("EXECUTOR", token);
-    let mut arguments = vec![sha256, hash_prefix(sha256), &token.nonce, user];
+    let mut arguments = vec![remote_tmp, sha256, hash_prefix(sha256), &token.nonce, user];
     arguments.extend(argv.iter().map(String::as_str));
     script_command(PROBE, &arguments)
 }
@@ -186,7 +188,7 @@ fn script_command(text: &str, arguments: &[&str]) -> String {
     line
 }
 
-/// Quotes a word for any shell. The words are names and hex digits, but a quote would be escaped.
+/// Quotes a word for any shell.
 fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', "'\\''"))
 }
@@ -216,8 +218,11 @@ pub(super) async fn copy_to_local_cache(
         return Ok(());
     }
     // Without the stamp, the host just hashes the file.
-    let _ =
-        tokio::process::Command::new("/bin/sh").args(["-c", STAMP, "sh"]).arg(path).output().await;
+    let _ = tokio::process::Command::new("/bin/sh")
+        .args(["-c", STAMP, "sh", ""])
+        .arg(path)
+        .output()
+        .await;
     Ok(())
 }
 
@@ -227,6 +232,7 @@ pub(super) async fn push(
     shell: &Shell,
     executor: &Executor,
     request: &PushRequest,
+    remote_tmp: &str,
     progress: &(dyn Fn(u64, u64) + Sync),
 ) -> Result<(), RemoteError> {
     let loaded = executor.load().await?;
@@ -240,7 +246,7 @@ pub(super) async fn push(
     let bytes = if packed { executor.compressed().await? } else { loaded.bytes.clone() };
     let nonce = format!("{:032x}", rand::random::<u128>());
     let packing = if packed { "gzip" } else { "raw" };
-    let arguments = [&loaded.sha256, hash_prefix(&loaded.sha256), &nonce, packing];
+    let arguments = [remote_tmp, &loaded.sha256, hash_prefix(&loaded.sha256), &nonce, packing];
     let mut pipe = shell.run(&script_command(RECEIVE, &arguments), false).await?;
     shell.prepare_next_command();
     let closed = wait_until_closed(pipe.stderr.clone());
@@ -344,7 +350,7 @@ fn push_failure(response: &str, errors: &str) -> RemoteError {
     let (reason, hint) = match response {
         "failed place" => (
             "neither ~/.cache nor /var/tmp can hold executable files",
-            "make one of them writable, with free space and inodes, and not mounted noexec",
+            "set `ansible_remote_tmp` to a directory that is writable, has free space and inodes, and is not mounted noexec",
         ),
         "failed hash" => (
             "the received file does not match its checksum",

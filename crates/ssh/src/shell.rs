@@ -82,11 +82,12 @@ pub(super) async fn start_executor(
     options: &ConnectOptions,
     progress: ProgressFn<'_>,
 ) -> Result<FrameSession, RemoteError> {
-    let response = match start(name, shell, &mut mode, options.executor.sha256().await?).await? {
-        LaunchOutcome::Session(session) => return Ok(*session),
-        LaunchOutcome::Reply(response) => response,
-        LaunchOutcome::RetryWithTerminal(_) => return Err(terminal_required_error(name)),
-    };
+    let response =
+        match start(name, shell, &mut mode, options, options.executor.sha256().await?).await? {
+            LaunchOutcome::Session(session) => return Ok(*session),
+            LaunchOutcome::Reply(response) => response,
+            LaunchOutcome::RetryWithTerminal(_) => return Err(terminal_required_error(name)),
+        };
     let push_request =
         push::PushRequest::parse(&response).ok_or_else(|| RemoteError::Executor {
             message: format!(
@@ -99,15 +100,15 @@ pub(super) async fn start_executor(
     // The host may already have the chosen binary, which differs from the one that was tried first.
     if !Arc::ptr_eq(&chosen, &options.executor)
         && let LaunchOutcome::Session(session) =
-            start(name, shell, &mut mode, &loaded.sha256).await?
+            start(name, shell, &mut mode, options, &loaded.sha256).await?
     {
         return Ok(*session);
     }
-    push::push(shell, &chosen, &push_request, &|sent, total| {
+    push::push(shell, &chosen, &push_request, &options.remote_tmp, &|sent, total| {
         progress(Progress::Pushing { sent, total });
     })
     .await?;
-    match start(name, shell, &mut mode, &loaded.sha256).await? {
+    match start(name, shell, &mut mode, options, &loaded.sha256).await? {
         LaunchOutcome::Session(session) => Ok(*session),
         LaunchOutcome::RetryWithTerminal(_) => Err(terminal_required_error(name)),
         LaunchOutcome::Reply(_) => Err(RemoteError::Executor {
@@ -125,16 +126,19 @@ async fn start(
     name: &str,
     shell: &Shell,
     mode: &mut LaunchMode,
+    options: &ConnectOptions,
     sha256: &str,
 ) -> Result<LaunchOutcome, RemoteError> {
     let start = LaunchToken::new(Some(sha256.to_owned()));
-    let pipe = shell.run(&push::probe_command(mode, &start), mode.on_terminal()).await?;
+    let pipe = shell
+        .run(&push::probe_command(mode, &start, &options.remote_tmp), mode.on_terminal())
+        .await?;
     match try_handshake(name, pipe, mode, &start).await? {
         LaunchOutcome::RetryWithTerminal(on_terminal) => *mode = on_terminal,
         outcome => return Ok(outcome),
     }
     let start = LaunchToken::new(Some(sha256.to_owned()));
-    let pipe = shell.run(&push::probe_command(mode, &start), true).await?;
+    let pipe = shell.run(&push::probe_command(mode, &start, &options.remote_tmp), true).await?;
     try_handshake(name, pipe, mode, &start).await
 }
 

@@ -31,6 +31,7 @@ pub struct Target {
 
 /// The connection method for a host (`ansible_connection`).
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "most hosts have the large variant")]
 pub enum Connection {
     /// Over SSH.
     Ssh(SshTarget),
@@ -184,6 +185,8 @@ pub struct ConnectOptions {
     pub connect_timeout: Duration,
     /// The jump host connections, each shared by all hosts behind it.
     pub hops: Arc<Hops>,
+    /// A directory for the executor on hosts whose usual ones allow no programs, or an empty text.
+    pub remote_tmp: String,
 }
 
 impl ConnectOptions {
@@ -196,6 +199,7 @@ impl ConnectOptions {
             host_keys: HostKeys {
                 files: vec![known_hosts_path.clone(), PathBuf::from("/etc/ssh/ssh_known_hosts")],
                 learn_into: Some(known_hosts_path),
+                share_in: None,
                 hashed: false,
                 mode: HostKeyMode::AcceptNew,
             },
@@ -204,6 +208,7 @@ impl ConnectOptions {
             binaries: Binaries::with_default_dirs(None),
             connect_timeout: CONNECT_TIMEOUT,
             hops: Arc::default(),
+            remote_tmp: String::new(),
         }
     }
 }

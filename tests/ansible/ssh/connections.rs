@@ -300,3 +300,25 @@ async fn a_run_continues_after_a_dropped_connection() {
     assert!(output.status.success() && printed.contains("connecting again"), "{printed}");
     assert_eq!(std::fs::read_to_string(at("last")).unwrap(), "y");
 }
+
+#[test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
+fn a_fresh_control_node_checks_the_keys_beside_the_inventory() {
+    let (sshd, impostor) = (Sshd::start(""), Sshd::start(""));
+    let home = tempfile::tempdir().unwrap();
+    let status_of = |sshd: &Sshd| {
+        let (key, user) = (sshd.path("client_key"), sshd::user());
+        let config = format!(
+            "HostName 127.0.0.1\nHostKeyAlias web\nPort {}\nIdentityFile {}\nUser {user}\nUserKnownHostsFile ~/known\n",
+            sshd.port,
+            key.display()
+        );
+        let printed = status(home.path(), &config, "", &[], "");
+        drop(std::fs::remove_file(home.path().join("known")));
+        printed
+    };
+    assert!(status_of(&sshd).contains("no node answers"));
+    let printed = status_of(&impostor);
+    assert!(printed.contains("has CHANGED") && printed.contains("known_hosts.txt"), "{printed}");
+    assert!(!impostor.log().contains("Accepted"));
+}

@@ -90,6 +90,7 @@ fn options(dir: &Path, mode: HostKeyMode) -> ConnectOptions {
         host_keys: HostKeys {
             files: vec![known.clone()],
             learn_into: Some(known),
+            share_in: None,
             hashed: false,
             mode,
         },

@@ -129,6 +129,7 @@ fn options(known_hosts: &Path, mode: HostKeyMode) -> ConnectOptions {
         host_keys: HostKeys {
             files: vec![known.clone()],
             learn_into: Some(known),
+            share_in: None,
             hashed: false,
             mode,
         },

@@ -97,7 +97,7 @@ pub enum BecomeMethod {
 }
 
 /// The supported `ansible_` connection variables, including Ansible's aliases.
-pub const KNOWN: [&str; 24] = [
+pub const KNOWN: [&str; 25] = [
     "ansible_host",
     "ansible_port",
     "ansible_user",
@@ -122,6 +122,7 @@ pub const KNOWN: [&str; 24] = [
     "ansible_ssh_common_args",
     "ansible_ssh_extra_args",
     "ansible_ssh_args",
+    "ansible_remote_tmp",
 ];
 
 /// Ansible variables that have no effect here and are safe to ignore.

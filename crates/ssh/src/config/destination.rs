@@ -192,6 +192,7 @@ fn host_keys(
     Ok(HostKeys {
         files: all,
         learn_into,
+        share_in: None,
         hashed: options.hash_known_hosts.unwrap_or(false),
         mode: options.strict.unwrap_or(HostKeyMode::AcceptNew),
     })

@@ -48,6 +48,8 @@ pub struct HostKeys {
     pub files: Vec<PathBuf>,
     /// The file to which new keys are written, or `None` if they are not recorded (`/dev/null`).
     pub learn_into: Option<PathBuf>,
+    /// A further file that gets the key of each accepted host, for users who have not met that host.
+    pub share_in: Option<PathBuf>,
     /// Whether host names are hashed when written (`HashKnownHosts`).
     pub hashed: bool,
     /// The policy.
@@ -115,8 +117,19 @@ impl HostKeys {
         let verdict = decide(records, host, port, key);
         let name = records::lookup_name(host, port);
         let fingerprint = key.fingerprint(HashAlg::Sha256).to_string();
+        // A checkout may be read-only, and the key has been checked or recorded all the same.
+        let share =
+            || self.share_in.iter().for_each(|file| drop(learn::learn(file, &name, false, key)));
         match (verdict, self.mode) {
-            (HostKeyVerdict::Known, _) => Ok(KeyAcceptance::Known),
+            (HostKeyVerdict::Known, _) => {
+                let is_shared = |it: &KnownHostsRecord| {
+                    Some(&it.file) == self.share_in.as_ref() && it.names(&name)
+                };
+                if self.mode != HostKeyMode::Off && !records.iter().any(is_shared) {
+                    share();
+                }
+                Ok(KeyAcceptance::Known)
+            }
             (HostKeyVerdict::Revoked(place), _) => Err(host_key_error(
                 format!("the key of {name} is REVOKED ({place}): {fingerprint}"),
                 "do not connect; ask the host's administrator for its new key".to_owned(),
@@ -129,6 +142,7 @@ impl HostKeys {
             (HostKeyVerdict::Unknown, HostKeyMode::AcceptNew) => match &self.learn_into {
                 Some(file) => {
                     learn::learn(file, &name, self.hashed, key)?;
+                    share();
                     Ok(KeyAcceptance::Learned { fingerprint })
                 }
                 None => Ok(KeyAcceptance::Unchecked {
@@ -148,7 +162,7 @@ impl HostKeys {
                     "the key of {name} has CHANGED: the known key is {known} ({place}), \
                          but the host offers {fingerprint}"
                 ),
-                changed_key_hint(&name, &place, decide::location_of(records, key)),
+                changed_key_hint(&name, &place, records, key),
             )),
             (HostKeyVerdict::Authority(place), _) => Err(host_key_error(
                 format!(
@@ -240,13 +254,14 @@ impl HostKeys {
     }
 }
 
-/// Says how to drop the key at `place`. `other` records the offered key for another address.
+/// Says how to drop the key at `place`, and those of `name` in other files.
 fn changed_key_hint(
     name: &str,
     place: &KnownHostsLocation,
-    other: Option<KnownHostsLocation>,
+    records: &[KnownHostsRecord],
+    offered: &PublicKey,
 ) -> String {
-    let condition = match other {
+    let condition = match decide::location_of(records, offered) {
         Some(other) => format!(
             "this key is known for another address ({other}); correct the inventory or, if that \
              machine has moved here"
@@ -256,7 +271,12 @@ fn changed_key_hint(
     if place.file.as_os_str() == COMMAND_SOURCE {
         return format!("{condition}: update the key that {COMMAND_SOURCE} prints");
     }
-    format!("{condition}: ssh-keygen -R '{name}' -f '{}'", place.file.display())
+    let own = records.iter().filter(|it| it.marker == records::Marker::None && it.names(name));
+    let files = own.map(|it| &it.file).filter(|file| file.as_os_str() != COMMAND_SOURCE);
+    let mut commands: Vec<_> =
+        files.map(|file| format!("ssh-keygen -R '{name}' -f '{}'", file.display())).collect();
+    commands.dedup();
+    format!("{condition}: {}", commands.join(" && "))
 }
 
 fn host_key_error(message: String, hint: String) -> RemoteError {

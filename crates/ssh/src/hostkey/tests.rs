@@ -137,7 +137,13 @@ fn pathological_wildcard_terminates() {
 
 fn keys_in(dir: &Path, mode: HostKeyMode) -> HostKeys {
     let file = dir.join("ssh/known_hosts");
-    HostKeys { files: vec![file.clone()], learn_into: Some(file), hashed: false, mode }
+    HostKeys {
+        files: vec![file.clone()],
+        learn_into: Some(file),
+        share_in: None,
+        hashed: false,
+        mode,
+    }
 }
 
 /// Returns the `known_hosts` file of [`keys_in`].
@@ -230,7 +236,13 @@ fn the_key_of_another_address_is_refused_and_located() {
     let (file, moved) = (tempfile::NamedTempFile::new().unwrap(), key());
     std::fs::write(&file, format!("a {}\nb {}\n", text(&key()), text(&moved))).unwrap();
     let files = vec![file.path().to_owned()];
-    let keys = HostKeys { files, learn_into: None, hashed: false, mode: HostKeyMode::AcceptNew };
+    let keys = HostKeys {
+        files,
+        learn_into: None,
+        share_in: None,
+        hashed: false,
+        mode: HostKeyMode::AcceptNew,
+    };
     let Err(RemoteError::HostKey { hint: Some(hint), .. }) = keys.check("a", 22, &moved) else {
         panic!("the key was accepted");
     };

@@ -37,7 +37,7 @@ fn sha256() -> String {
 
 /// Returns the command line that receives an executor.
 fn receive_command(sha256: &str, nonce: &str, packing: &str) -> String {
-    script_command(RECEIVE, &[sha256, hash_prefix(sha256), nonce, packing])
+    script_command(RECEIVE, &["", sha256, hash_prefix(sha256), nonce, packing])
 }
 
 fn cached(home: &Path) -> std::path::PathBuf {
@@ -64,7 +64,7 @@ fn missing_executor_is_requested_received_and_started() {
         let home = tempfile::tempdir().unwrap();
         let start = LaunchToken::new(Some(sha256()));
         let probe_output =
-            stdout(&run(shell, &probe_command(&LaunchMode::Direct, &start), home.path(), b""));
+            stdout(&run(shell, &probe_command(&LaunchMode::Direct, &start, ""), home.path(), b""));
         let answer =
             probe_output.trim().strip_prefix(&format!("k3sup-rs {} ", start.nonce)).unwrap();
         let probe_output = PushRequest::parse(answer).unwrap();
@@ -80,7 +80,7 @@ fn missing_executor_is_requested_received_and_started() {
         assert_eq!(std::fs::read_dir(cached(home.path()).parent().unwrap()).unwrap().count(), 2);
 
         let started =
-            stdout(&run(shell, &probe_command(&LaunchMode::Direct, &start), home.path(), b""));
+            stdout(&run(shell, &probe_command(&LaunchMode::Direct, &start, ""), home.path(), b""));
         let marker = start.marker();
         assert_eq!(started, format!("<host><--marker><{marker}><--sha256><{}>", sha256()));
     }
@@ -100,9 +100,9 @@ fn sudo_is_skipped_for_the_login_user() {
         Become { password: never, method: Method::Doas, ..Become::new(own.as_str()) },
     ] {
         let way = LaunchMode::from_become(Some(&escalation)).unwrap();
-        let started = stdout(&run("/bin/sh", &probe_command(&way, &start), home.path(), b""));
+        let started = stdout(&run("/bin/sh", &probe_command(&way, &start, ""), home.path(), b""));
         assert!(started.starts_with("<host><--marker>"), "{started}");
-        assert!(!probe_command(&way, &start).contains("never used"));
+        assert!(!probe_command(&way, &start, "").contains("never used"));
     }
 }
 
@@ -154,7 +154,7 @@ fn a_damaged_executor_is_not_started() {
     std::fs::write(cached(home.path()), b"#!/bin/sh\necho stolen\n").unwrap();
     let start = LaunchToken::new(Some(sha256()));
     let printed =
-        stdout(&run("/bin/sh", &probe_command(&LaunchMode::Direct, &start), home.path(), b""));
+        stdout(&run("/bin/sh", &probe_command(&LaunchMode::Direct, &start, ""), home.path(), b""));
     assert!(printed.contains(" push "), "{printed}");
 }
 
@@ -171,7 +171,7 @@ fn programs(names: &[&str]) -> tempfile::TempDir {
 
 /// Returns the probe's output when only the programs in `path` are available.
 fn probed(home: &Path, path: &Path) -> String {
-    let line = probe_command(&LaunchMode::Direct, &LaunchToken::new(Some(sha256())));
+    let line = probe_command(&LaunchMode::Direct, &LaunchToken::new(Some(sha256())), "");
     let output = Command::new("/bin/sh")
         .args(["-c", &line])
         .env_clear()
@@ -262,4 +262,22 @@ fn answers_are_understood_or_refused() {
     {
         assert_eq!(PushRequest::parse(answer), None, "{answer:?}");
     }
+}
+
+#[test]
+fn the_directory_of_the_inventory_is_searched_last() {
+    let home = tempfile::tempdir().unwrap();
+    let directory =
+        home.path().join(format!("a b/k3sup-rs-{}", rustix::process::geteuid().as_raw()));
+    std::fs::create_dir_all(&directory).unwrap();
+    let program = directory.join(cached(home.path()).file_name().unwrap());
+    std::fs::write(&program, PROGRAM).unwrap();
+    std::fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o700))
+        .unwrap();
+    let start = LaunchToken::new(Some(sha256()));
+    let started = |remote_tmp| {
+        let line = probe_command(&LaunchMode::Direct, &start, remote_tmp);
+        stdout(&run("/bin/sh", &line, home.path(), b"")).starts_with('<')
+    };
+    assert!(started("~/a b") && !started(""));
 }

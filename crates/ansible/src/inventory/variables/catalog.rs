@@ -474,7 +474,7 @@ const S3_KEYS: &[Variable] = &[
     variable("bucket_lookup_type", LINE, "How the bucket is addressed: `auto`, `dns` or `path`")
         .default_value("auto"),
     variable("region", LINE, "The region").default_value("us-east-1"),
-    variable("folder", LINE, "The folder in the bucket"),
+    variable("folder", LINE, "The folder in the bucket. A new K3s cluster uses its name"),
     variable("retention", COUNT, "The number of snapshots to keep in S3")
         .default_value("snapshot.retention"),
     variable("proxy", LINE, "A proxy URL; `none` ignores the proxy environment variables"),

@@ -77,7 +77,7 @@ pub(crate) static RAW: ModuleSpec = ModuleSpec {
         &["cmd", "_raw_params", "executable"],
         &["cmd|_raw_params"],
         observe,
-        plan_shell,
+        plan_raw,
     )
 };
 
@@ -171,6 +171,16 @@ fn plan_shell(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan,
     let argv = vec![program, "-c".to_owned(), line];
     let spec = CommandSpec { argv, stdin, ..CommandSpec::default() };
     plan(input, host_state, args, CommandInvocation { spec, cmd })
+}
+
+fn plan_raw(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
+    let mut plan = plan_shell(input, host_state)?;
+    for change in &mut plan.changes {
+        if let Change::Run(command) = change {
+            command.terminal = true;
+        }
+    }
+    Ok(plan)
 }
 
 fn script(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
