@@ -50,22 +50,45 @@ impl DiffSide {
     }
 }
 
-/// The argument in which the runner passes the former settings that are known to be no secrets.
-pub const FORMER_VALUES: &str = "_k3sup_former_values";
+/// The argument in which the runner passes the former and current settings that are known to be no secrets.
+pub const PUBLIC_VALUES: &str = "_k3sup_public_values";
+
+const ENVIRONMENT_ENDING: &str = ".env";
+
+/// Returns whether each line of the file at `path` has one setting, so that [`Diff::mask_lines`] can tell the
+/// secret ones.
+pub(super) fn has_settings(path: &str) -> bool {
+    [".yaml", ENVIRONMENT_ENDING].iter().any(|ending| path.ends_with(ending))
+}
+
+/// Returns whether a line of a node's configuration has its name, an address or a path.
+fn names_a_place(line: &str) -> bool {
+    let is_place = |key: &str| {
+        ["-file:", "-dir:", "-ip:", "-address:", "node-name:"].iter().any(|it| key.ends_with(it))
+    };
+    key_of(line).is_some_and(|key| is_yaml_key(key) && is_place(key))
+}
 
 impl Diff {
     /// Masks the lines of both sides that `public` lacks. A private file may hold a secret that the
     /// inventory no longer has, and which therefore cannot be recognised. A line of YAML also stays if its
-    /// value is a switch, or one of the `former_values`.
-    pub(super) fn mask_lines(&mut self, public: &str, former_values: &str) {
+    /// value is a switch, or one of the `public_values`.
+    pub(super) fn mask_lines(&mut self, public: &str, public_values: &str) {
         let lines: BTreeSet<&str> = public.lines().map(str::trim_end).collect();
         let keys: BTreeSet<&str> = public.lines().filter_map(key_of).collect();
         let is_yaml = matches!(self.path.rsplit('.').next(), Some("yaml" | "yml"));
+        let is_environment = self.path.ends_with(ENVIRONMENT_ENDING);
         let mask = |line: &str| {
             let text = line.trim_end();
             let is_known =
-                |value: &str| matches!(value, "true" | "false") || has_words(former_values, value);
-            let is_harmless = is_yaml && yaml_value(text).is_some_and(is_known);
+                |value: &str| matches!(value, "true" | "false") || has_words(public_values, value);
+            let is_harmless = (is_yaml
+                && (yaml_value(text).is_some_and(is_known) || names_a_place(text)))
+                || (is_environment
+                    && text
+                        .split_once('=')
+                        .is_some_and(|it| is_known(it.1.trim_matches(['"', '\'']))))
+                || text.starts_with("# Written by k3sup-rs");
             if text.is_empty() || lines.contains(text) || is_harmless {
                 return line.to_owned();
             }

@@ -156,7 +156,7 @@ fn the_diff_of_a_private_file_shows_only_what_the_task_supplies() {
     let copy = json!({ "dest": "/etc/a.yaml", "content": "port: 2\nkept: yes\n" });
     assert!(diff("copy", copy.clone(), 0o644).contains("-login: hush"));
     let mut with_record = copy.clone();
-    with_record[super::diff::FORMER_VALUES] = "1\nhushed.example\n[\"unhush\"]".into();
+    with_record[super::diff::PUBLIC_VALUES] = "1\nhushed.example\n[\"unhush\"]".into();
     let shown = diff("copy", with_record, 0o640);
     assert!(shown.contains("-port: 1") && !shown.contains("hush"), "{shown}");
     let shown = diff("copy", copy, 0o640);

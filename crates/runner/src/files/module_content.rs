@@ -7,7 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::modules::{
-    FORMER_VALUES, LocalTree, ModuleInput, TreeFile, split_script_line,
+    LocalTree, ModuleInput, PUBLIC_VALUES, TreeFile, split_script_line,
 };
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::template::{Encoding, Syntax, TemplateError, TemplateFile, Vars, file_error};
@@ -169,8 +169,8 @@ pub(super) fn supply_template(
         }
     }
     if let Some(participation) = context.participation.filter(|_| context.options.diff) {
-        let values = participation.envelope().former_public_values();
-        input.args.insert(FORMER_VALUES.to_owned(), values.into());
+        let values = participation.envelope().public_values();
+        input.args.insert(PUBLIC_VALUES.to_owned(), values.into());
     }
     input.local_mode = tree::file_mode(Path::new(&template_file.file.name));
     let encoding = input.args.get("output_encoding").and_then(Json::as_str);

@@ -12,7 +12,7 @@ use k3sup_rs_core::secret::Secret;
 use sha1::Digest as _;
 
 use crate::modules::args::Attributes;
-use crate::modules::diff::{Diff, DiffSide, FORMER_VALUES};
+use crate::modules::diff::{Diff, DiffSide, PUBLIC_VALUES, has_settings};
 use crate::modules::types::{
     HostState, LocalFile, ModuleInput, ModulePlan, PlanError, unexpected_response,
 };
@@ -139,12 +139,25 @@ pub(crate) fn plan_over(
         return Ok(plan);
     }
     if input.diff {
-        let (before, after) =
-            (before(host_state, &desired, existing)?, desired.content.diff_side());
-        let mut diff = Diff { path: desired.path.clone(), before, after };
-        if existing.is_some_and(is_private) && matches!(diff.before, DiffSide::Text(_)) {
-            let former = input.args.get(FORMER_VALUES).and_then(serde_json::Value::as_str);
-            diff.mask_lines(&diff.after.display_text(), former.unwrap_or_default());
+        let public_values = input.args.get(PUBLIC_VALUES).and_then(serde_json::Value::as_str);
+        // The node's settings are public line by line, even if one of them is a secret.
+        let settings = match &desired.content {
+            DesiredContent::Secret(bytes)
+                if public_values.is_some()
+                    && !input.is_user_playbook()
+                    && has_settings(&desired.path) =>
+            {
+                Some(DesiredContent::Bytes(bytes.clone()))
+            }
+            _ => None,
+        };
+        let content = settings.as_ref().unwrap_or(&desired.content);
+        let before = before(host_state, &desired.path, content, existing)?;
+        let mut diff = Diff { path: desired.path.clone(), before, after: content.diff_side() };
+        if settings.is_some() {
+            diff.mask_lines("", public_values.unwrap_or_default());
+        } else if existing.is_some_and(is_private) && matches!(diff.before, DiffSide::Text(_)) {
+            diff.mask_lines(&diff.after.display_text(), public_values.unwrap_or_default());
         }
         plan.diffs.push(diff);
     }
@@ -197,11 +210,12 @@ pub(super) fn is_private(facts: &PathFacts) -> bool {
 
 fn before(
     host_state: &HostState,
-    desired: &DesiredFile,
+    path: &str,
+    desired: &DesiredContent,
     existing: Option<&PathFacts>,
 ) -> Result<DiffSide, PlanError> {
     let Some(facts) = existing else { return Ok(DiffSide::Absent) };
-    match &desired.content {
+    match desired {
         DesiredContent::Secret(_) => return Ok(DiffSide::Secret),
         DesiredContent::CopyOf { .. } | DesiredContent::Local(_) => {
             let sha256 = facts.sha256.as_deref().unwrap_or("unknown");
@@ -213,7 +227,7 @@ fn before(
         return Ok(DiffSide::Note(format!("{:?}, {} bytes", facts.kind, facts.size)));
     }
     match host_state
-        .get_untracked(&Read::File { path: desired.path.clone(), bytes_max: DIFF_BYTES_MAX })?
+        .get_untracked(&Read::File { path: path.to_owned(), bytes_max: DIFF_BYTES_MAX })?
     {
         ReadResult::File(Some(bytes)) => Ok(DiffSide::from_bytes(bytes)),
         ReadResult::File(None) => Ok(DiffSide::Absent),

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) use changes::Difference;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use k3sup_rs_ansible::inventory::variables::{InputKind, InventoryInput};
+use k3sup_rs_core::secret::MASK;
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 pub(super) use slips::{Slip, SlipSearch, Target};
@@ -44,7 +45,7 @@ pub(super) struct Input {
     name: String,
     /// The keyed digest of the value.
     digest: String,
-    /// The value, if it is certainly no secret.
+    /// The value with its secrets masked, unless nothing else is left of it.
     value: Option<String>,
     file: Option<String>,
     definition: String,
@@ -65,7 +66,7 @@ impl Input {
             kind: input.kind,
             name: mask(&input.name),
             digest: key.digest(text),
-            value: input.is_public.then(|| mask(text)).filter(|masked| masked == text),
+            value: input.shown.as_deref().map(&mask).filter(|shown| shown != MASK),
             file: input.file,
             definition: input.definition,
             position: input.position.map_or_default(|it| it.to_string()),
@@ -84,7 +85,8 @@ impl Input {
 
     /// The values are compared too, in case the key of the digests was lost.
     fn has_value_of(&self, other: &Self) -> bool {
-        self.digest == other.digest || (self.value.is_some() && self.value == other.value)
+        let is_complete = self.value.as_ref().is_some_and(|it| !it.contains(MASK));
+        self.digest == other.digest || (is_complete && self.value == other.value)
     }
 
     fn is_defined_like(&self, other: &Self) -> bool {

@@ -2,6 +2,7 @@
 //! compared.
 
 mod parts;
+mod secret_forms;
 mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,8 +61,8 @@ pub struct InventoryInput {
     pub name: String,
     /// The value as text.
     pub value: Secret,
-    /// Whether the value is certainly no secret.
-    pub is_public: bool,
+    /// The value as a plan shows it, with its secrets masked.
+    pub shown: Option<String>,
     /// The place where it is written.
     pub position: Option<SourcePosition>,
     /// The file, under a name that is the same on every control node. The first inventory's name is
@@ -79,7 +80,7 @@ impl InventoryInput {
             kind,
             name,
             value: Secret::default(),
-            is_public: false,
+            shown: None,
             position,
             file: None,
             definition: String::new(),

@@ -1,6 +1,6 @@
 //! Splits the value of a variable into single settings, and decides which may be shown.
 
-use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::secret::{MASK, Secret};
 use k3sup_rs_core::yaml::{Node, SourcePosition};
 use serde_json::Value as Json;
 
@@ -9,14 +9,9 @@ use super::super::catalog;
 use super::super::description::{Form, Variable};
 use super::super::input::{contains_template, is_template};
 use super::super::syntax::Syntax;
+use super::secret_forms::{fits, without_secrets};
 use super::sources::SourceIndex;
 use super::{InputKind, InventoryInput, text_of};
-
-/// Parts of the names and texts that may hold a secret, including the `@` of a login in a URL.
-const SECRET_WORDS: [&str; 8] = ["token", "secret", "pass", "key", "auth", "credential", "@", "?"];
-
-/// The length from which a value is not shown.
-const SHOWN_BYTES_MAX: usize = 200;
 
 /// A variable's value, or a part of it.
 #[derive(Clone)]
@@ -49,41 +44,18 @@ fn record_keys(form: Option<Form>) -> Option<&'static [Variable]> {
     }
 }
 
-fn has_secret_word(text: &str) -> bool {
-    let text = text.to_ascii_lowercase();
-    SECRET_WORDS.iter().any(|word| text.contains(word))
-}
-
-/// In an argument such as `authorization-mode=RBAC`, only the last word of the name says what the
-/// value is.
-fn may_have_secret(text: &str) -> bool {
-    text.split([' ', ',', '[', ']']).any(|word| match word.split_once('=') {
-        Some((_, "true" | "false")) => false,
-        Some((name, value)) => {
-            name.contains(['@', '?'])
-                || name.rsplit(['-', '_']).next().is_some_and(has_secret_word)
-                || may_have_secret(value)
-        }
-        None => has_secret_word(word),
-    })
-}
-
-/// Returns whether text of this form may be shown: always, only as a literal, or never (`None`).
-fn is_always_public(form: Form) -> Option<bool> {
+/// Returns whether this form admits any text, and so a secret.
+fn is_free_text(form: Form) -> bool {
     match form {
-        Form::List(item) | Form::Pairs(item) | Form::PerArchitecture(item) => {
-            is_always_public(*item)
-        }
-        Form::Text(Syntax::Line | Syntax::Word | Syntax::Url | Syntax::Package)
-        | Form::Mapping(Syntax::KernelParameter)
-        | Form::Settings
-        | Form::KubeletConfig => Some(false),
-        Form::Text(Syntax::Any)
+        Form::List(item) | Form::Pairs(item) | Form::PerArchitecture(item) => is_free_text(*item),
+        Form::Text(Syntax::Any | Syntax::Line | Syntax::Word | Syntax::Url | Syntax::Package)
         | Form::Mapping(_)
+        | Form::Settings
+        | Form::KubeletConfig
         | Form::Document
         | Form::Registries
-        | Form::Arguments => None,
-        _ => record_keys(Some(form)).is_none().then_some(true),
+        | Form::Arguments => true,
+        _ => record_keys(Some(form)).is_some(),
     }
 }
 
@@ -158,8 +130,13 @@ impl Splitter<'_> {
             None if is_reported && parent.kind == InputKind::Setting => InputKind::Unused,
             _ => parent.kind,
         };
+        // The content of a file is as private as the file.
+        let mode = parent.value.get("mode").and_then(Json::as_str);
+        let is_private =
+            key == "content" && !mode.is_some_and(|mode| mode.ends_with(['4', '5', '6', '7']));
         Part {
             kind,
+            may_be_public: parent.may_be_public && !is_private,
             name: format!("{}.{key}", parent.name),
             value,
             form: known.map_or(parent.form, |known| known.map(|it| it.form)),
@@ -186,44 +163,44 @@ impl Splitter<'_> {
 
     fn add(&mut self, part: &Part<'_>) {
         let text = self.index.portable(&text_of(part.value));
-        let is_public = part.kind == InputKind::Setting && self.is_public(part, &text);
+        let is_setting = part.kind == InputKind::Setting && part.may_be_public;
+        let shown = is_setting.then(|| self.show(part)).flatten();
         let input = InventoryInput::new(part.kind, part.name.clone(), Some(part.position.clone()));
-        self.inputs.push(InventoryInput { value: Secret::new(text), is_public, ..input });
+        self.inputs.push(InventoryInput { value: Secret::new(text), shown, ..input });
     }
 
-    fn is_public(&self, part: &Part<'_>, text: &str) -> bool {
-        let is_from_vault =
-            self.inventory.outside.as_ref().is_some_and(|it| !it.vault_values_in(text).is_empty());
-        let keys = part.name.rsplit(']').next().unwrap_or_default();
-        if text.len() > SHOWN_BYTES_MAX {
-            return false;
-        }
-        let is_harmless = match (part.value, part.form.and_then(is_always_public)) {
-            (Json::Bool(_), _) | (Json::Number(_), Some(true)) => true,
-            (Json::Object(map), _) => map.is_empty(),
-            (_, Some(true)) => part.is_literal || !self.has_secret,
-            (Json::Number(_), _) | (_, Some(false)) => {
-                part.is_literal && !has_secret_word(keys) && !may_have_secret(text)
+    /// Returns the value without its secrets, unless nothing would be left. Each item of a list is judged alone.
+    fn show(&self, part: &Part<'_>) -> Option<String> {
+        let Json::Array(items) = part.value else { return self.show_scalar(part) };
+        let nodes = part.node.and_then(Node::as_seq).filter(|it| it.len() == items.len());
+        let show_item = |(index, value)| {
+            let item = Part { value, node: nodes.and_then(|it| it.get(index)), ..part.clone() };
+            let item = if item.node.is_some() { self.with_origin(item) } else { item };
+            match self.show_scalar(&item) {
+                Some(text) if text == self.index.portable(&text_of(value)) => value.clone(),
+                text => text.as_deref().unwrap_or(MASK).into(),
             }
-            (_, None) => false,
         };
-        part.may_be_public && is_harmless && !is_from_vault && !text.contains('\n')
+        Some(self.index.portable(&text_of(&items.iter().enumerate().map(show_item).collect())))
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_argument_is_hidden_only_if_its_value_may_be_a_secret() {
-        let harmless =
-            "[authorization-mode=AlwaysAllow, anonymous-auth=true, max-token-expiration=24h]";
-        assert!(!may_have_secret(harmless));
-        for text in
-            ["[v=2, oidc-client-secret=a]", "url=https://a:b@c", "vpn=joinKey=a", "--token a"]
-        {
-            assert!(may_have_secret(text), "{text}");
+    fn show_scalar(&self, part: &Part<'_>) -> Option<String> {
+        let text = self.index.portable(&text_of(part.value));
+        let is_from_vault =
+            self.inventory.outside.as_ref().is_some_and(|it| !it.vault_values_in(&text).is_empty());
+        // Only its path tells what the content of a file is.
+        let keys =
+            part.name.rsplit(']').next().filter(|it| *it != ".content").unwrap_or(&part.name);
+        match (part.value, part.form.is_none_or(is_free_text)) {
+            _ if is_from_vault => None,
+            (Json::Bool(_), _) | (Json::Number(_), false) => Some(text),
+            (Json::Object(map), _) => map.is_empty().then_some(text),
+            (_, false) => {
+                (part.is_literal || !self.has_secret).then_some(text).filter(|it| fits(it))
+            }
+            // A template may have read the environment.
+            (_, true) if part.is_literal => without_secrets(keys, &text),
+            (_, true) => None,
         }
     }
 }
