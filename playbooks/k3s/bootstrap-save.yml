@@ -9,9 +9,13 @@
   vars:
     passwd_now: "{{ passwd_files.results[0].stat }}"
     saves_restored_keys: "{{ k3s_after_restore is defined and keys.stat.exists and k3s_config | k3sup.encrypts_secrets(k3s_settings | default({})) }}"
+    # An external datastore may outlive all its servers, and be from before encryption was the default.
+    saves_new_keys: >-
+      {{ k3s_external and not k3sup_ready_servers and not (keys.stat.exists or key_state.stat.exists)
+      and inventory_hostname == ansible_play_hosts_all | first and k3s_config | k3sup.encrypts_secrets({}) }}
   when:
-    - not ansible_check_mode and k3sup_bootstrap.action in ['none', 'start']
-    - saves_restored_keys or (not run.past_fence and passwd_before is defined and passwd_now | k3sup.is_rewritten_since(passwd_before))
+    - not ansible_check_mode and (saves_new_keys or k3sup_bootstrap.action in ['none', 'start'])
+    - saves_new_keys or saves_restored_keys or (not run.past_fence and passwd_before is defined and passwd_now | k3sup.is_rewritten_since(passwd_before))
   block:
     # The encryption keys are saved too, so this server must run with the same ones as all others.
     - name: Compare the encryption keys of the servers
@@ -45,12 +49,11 @@
       failed_when: false
       no_log: true
       when: key_comparison is skipped or key_comparison.stdout | k3sup.encryption_state in ['prepared', 'encrypted']
-    - name: Warn that the encryption keys were not saved
-      debug:
+    - name: Require the encryption keys in the datastore
+      fail:
         msg: >-
-          warning: K3s on {{ inventory_hostname }} did not save its encryption keys to the datastore. If the restored
-          snapshot is from before Secrets were encrypted, new snapshots and new servers lack the keys until you run:
-          k3sup-rs secrets-encrypt rotate-keys
+          K3s on {{ inventory_hostname }} did not save its encryption keys to the datastore, so new snapshots and the
+          other servers may lack them. Continue with `k3sup-rs restore --resume`
       when: saves_restored_keys and not bootstrap_saved.changed
     - name: Warn that the agent token was not saved
       debug:

@@ -39,5 +39,5 @@
       fail:
         msg: >-
           Secrets are encrypted, and without `secrets-encryption` {{ inventory_hostname }} could not read them. Its
-          configuration was not changed. Put `secrets-encryption: true` back into `config`.
+          configuration was not changed. Put `secrets-encryption: true` into `config`.
       when: drops_encryption.rc == 0

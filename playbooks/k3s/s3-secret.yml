@@ -4,6 +4,7 @@
   no_log: true
   vars:
     given: "{{ snapshot.s3 | dict2items | rejectattr('key', 'equalto', 'config_secret') | items2dict }}"
+    is_for_secret: true
     settings: "{% set snapshot = snapshot | combine({'s3': given}) %}{% include 'snapshot-s3.yaml.j2' %}"
     wanted: >-
       {% set all = namespace(data={}) %}{% for name, value in settings | from_yaml | dictsort if name != 'etcd-s3' %}{%

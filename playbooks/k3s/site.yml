@@ -175,12 +175,7 @@
         - name: Remove a stale node password
           import_tasks: k3s/delete-node-password.yml
         - name: Back up the removed member's data
-          command:
-            argv:
-              - mv
-              - "{{ layout.data_dir }}/server/db"
-              - "{{ layout.data_dir }}/server/db-removed-{{ run.stamp }}"
-            removes: "{{ layout.data_dir }}/server/db"
+          import_tasks: set-store-aside.yml
           when: k3sup_bootstrap.action == 'rejoin'
 
     - name: Request a pod check
@@ -204,7 +199,7 @@
     # The manifests may hold the CNI plugin, without which no node becomes Ready.
     - name: Start the manifests
       kube_manifests:
-        state: started
+        state: infrastructure
       when: k3sup_node.has_api and not k3sup_node.ready and not run.past_fence and not ansible_check_mode
     - name: Wait until the server is a ready voter
       ready:

@@ -105,6 +105,12 @@
       import_tasks: k3s/token-file.yml
       vars:
         node_token: "{{ k3sup_cluster.token }}"
+    - name: Write the agent token
+      copy:
+        content: "{{ agent_token }}\n"
+        dest: "{{ layout.config_dir }}/agent-token"
+        mode: "0600"
+      when: k3s_derives_agent_token | default(false)
     - name: Check the password file
       import_tasks: k3s/passwd-file.yml
       vars: {passwd_will_change: true}
@@ -119,18 +125,18 @@
     - name: Restart the service
       import_tasks: k3s/restart-server.yml
 
-# Agents with a separate `agent_token` do not use the token that is being replaced.
+# An `agent_token` of the user's does not depend on the token that is being replaced.
 - name: Restart agents in batches
   hosts: agents
   serial: "{{ k3sup_agent_batch() }}"
   tasks:
     - name: Switch the agent to the new token
-      when: agent_token is not defined
+      when: agent_token is not defined or k3s_derives_agent_token | default(false)
       block:
         - name: Write the token file
           import_tasks: k3s/token-file.yml
           vars:
-            node_token: "{{ k3sup_cluster.token }}"
+            node_token: "{{ k3sup_cluster.agent_token }}"
         - name: Restart the node
           node_disruption:
             kind: restart

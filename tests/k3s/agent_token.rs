@@ -28,10 +28,12 @@ fn an_agent_token_is_added_changed_and_removed() {
     k3s::issue_certificates(&lab);
     lab.up(&[]);
     let server_token = cluster(&lab)["password"].as_str().unwrap().to_owned();
+    let derived = read(&lab, "server1", "etc/rancher/k3s/agent-token").trim().to_owned();
     for (arguments, password) in [
         (&["-e", "agent_token=first-secret"][..], "first-secret"),
+        (&[], "first-secret"),
         (&["-e", "{k3s_env: {K3S_AGENT_TOKEN: second-secret}}"], "second-secret"),
-        (&[], &server_token),
+        (&[], &derived),
     ] {
         let printed = lab.up(&[arguments, &["-vv"]].concat());
         assert!(!printed.contains(password) && !printed.contains(&server_token), "{printed}");
@@ -52,7 +54,7 @@ fn a_server_whose_passwords_differ_from_the_datastore_is_repaired() {
     // This release has no way to store the file.
     let lab = k3s::lab_of_version("v1.24.17+k3s1", 1, 0, "    agent_token: removed-later\n");
     lab.up(&[]);
-    lab.replace_in_inventory("    agent_token: removed-later\n", "");
+    lab.replace_in_inventory("removed-later", "changed-later");
     lab.up(&[]);
     assert_survives_a_reboot(&lab);
     let drop_ins = lab.host_dir("server1").join("etc/systemd/system/k3s.service.d");

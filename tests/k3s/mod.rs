@@ -4,6 +4,7 @@ mod addresses;
 mod adopt;
 mod agent_token;
 mod bootstrap;
+mod defaults;
 mod encryption;
 mod k3sup_commands;
 mod lifecycle;

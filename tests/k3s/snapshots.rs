@@ -24,7 +24,7 @@ fn lab(servers: usize, version: &str, vars: &str) -> Lab {
 fn with_s3(endpoint: &str, more: &str) -> String {
     format!(
         "    snapshot: {{retention: 8, s3: {{endpoint: 'http://{endpoint}', bucket: b, \
-         access_key: key, secret_key: hunter2{more}}}}}\n"
+         access_key: key, secret_key: hunter2, folder: ''{more}}}}}\n"
     )
 }
 
@@ -113,9 +113,12 @@ fn a_snapshot_is_saved_locally_when_s3_is_unreachable() {
     let vars = with_s3(&format!("{}:9000", subnet::address()), ", timeout: 1s");
     let lab = lab(1, k3s::VERSION, &vars);
     lab.up(&[]);
-    let (name, warnings) = save(&lab, &[]);
-    assert!(is_local(&lab, "server1", &name));
-    assert!(warnings.contains("is not in S3") && !warnings.contains("hunter2"), "{warnings}");
+    let output = lab.run(["snapshot", "save", "-i", lab.inventory_path()]);
+    let text = shown(&output);
+    assert!(!output.status.success() && text.contains("is not in S3"), "{text}");
+    assert!(!text.contains("hunter2"), "{text}");
+    let name = text.split_whitespace().find(|it| it.starts_with("on-demand-")).unwrap();
+    assert!(is_local(&lab, "server1", name), "{text}");
 }
 
 #[test]

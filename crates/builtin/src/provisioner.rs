@@ -69,8 +69,8 @@ impl Provisioner for BuiltInProvisioner {
         false
     }
 
-    fn default_agent_secret(&self, server_secret: &Secret) -> Option<Secret> {
-        (!server_secret.is_empty()).then(|| derive_agent_password(server_secret))
+    fn derive_agent_secret(&self, server_secret: &Secret) -> Secret {
+        derive_agent_password(server_secret)
     }
 
     fn duties(&self, _: &Engine, _: &Vars) -> ServerComponents {

@@ -55,7 +55,7 @@ use crate::layout::K3sNode;
 pub const COMMAND: [&str; 2] = ["host", "--marker"];
 
 /// Version of this protocol; the executor refuses any other.
-pub const PROTOCOL_VERSION: u32 = 9;
+pub const PROTOCOL_VERSION: u32 = 10;
 
 /// One message to the executor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -401,6 +401,8 @@ pub struct CommandSpec {
     /// A script that is written to a private file before the command and removed afterwards. The
     /// file's path replaces `%s` in the arguments.
     pub script: Option<Bytes>,
+    /// Whether the command has a controlling terminal, as sudo's `requiretty` demands.
+    pub terminal: bool,
 }
 
 /// A change to apply to the host.

@@ -46,6 +46,8 @@ pub struct Preparation {
     pub differences: Vec<String>,
     /// The cluster's data is in an external datastore.
     pub has_external_datastore: bool,
+    /// K3s's agents get [`Provisioner::derive_agent_secret`] if the inventory has no token for them.
+    pub derives_agent_token: bool,
     /// The templates of the manifests that the distribution adds to the inventory's.
     pub manifests: Vec<&'static str>,
     /// The results for single hosts.
@@ -87,10 +89,8 @@ pub trait Provisioner: Sync {
     /// Returns whether the cluster installs the Helm charts of the variable `charts`.
     fn installs_charts(&self) -> bool;
 
-    /// Returns the agents' secret if the inventory has none, unless they share the servers' secret.
-    fn default_agent_secret(&self, _server_secret: &Secret) -> Option<Secret> {
-        None
-    }
+    /// Returns the secret for agents that follows from the servers', and does not reveal it.
+    fn derive_agent_secret(&self, server_secret: &Secret) -> Secret;
 
     /// Returns which components a server with these variables runs.
     fn duties(&self, engine: &Engine, vars: &Vars) -> ServerComponents;

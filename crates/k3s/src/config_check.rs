@@ -19,9 +19,6 @@ pub(crate) fn check(files: &[(&str, &str)]) -> Result<(), String> {
         }
     }
     diagnostics.extend(settings.iter().filter_map(problem));
-    if diagnostics.is_empty() {
-        diagnostics.extend(missing_ip_version(&settings));
-    }
     if diagnostics.is_empty() { Ok(()) } else { Err(yaml::report(&diagnostics)) }
 }
 
@@ -46,27 +43,6 @@ fn problem(entry: &Entry) -> Option<SourceDiagnostic> {
     let invalid =
         values.iter().find(|value| !flag_text(value).is_some_and(|text| is_valid(&text)))?;
     Some(invalid.finding(format!("`{key}` must be {expected}")))
-}
-
-/// A node needs an address of each IP version that the pods have (k3s `pkg/agent/run.go`).
-fn missing_ip_version(settings: &[Entry]) -> Option<SourceDiagnostic> {
-    let last = |key: &str| settings.iter().rfind(|entry| entry.key.trim_end_matches('+') == key);
-    let (networks, addresses) = (last("cluster-cidr")?, last("node-ip")?);
-    // A key with `+` adds to a value that may be in a file of the host.
-    if addresses.key.ends_with('+') {
-        return None;
-    }
-    let has = |entry: &Entry, mark: char| entry.value.to_json().to_string().contains(mark);
-    let mut versions = [("IPv4", '.'), ("IPv6", ':')].into_iter();
-    let (version, _) = versions.find(|(_, mark)| has(networks, *mark) && !has(addresses, *mark))?;
-    let message =
-        format!("`cluster-cidr` has an {version} network, but the node has no {version} address");
-    Some(
-        addresses
-            .value
-            .finding(message)
-            .hint("list an address of each version in `node_ip`, for every node"),
-    )
 }
 
 /// Returns a scalar as K3s puts it on its command line.
@@ -119,15 +95,5 @@ mod tests {
                 "{error}"
             );
         }
-    }
-
-    #[test]
-    fn a_dual_stack_node_needs_both_addresses() {
-        let check_address = |address: &str| {
-            let node = format!("node-ip: {address}");
-            check(&[("a", "cluster-cidr: 10.42.0.0/16,2001:db8:42::/56"), ("b", &node)])
-        };
-        assert!(check_address("192.0.2.1").unwrap_err().contains("no IPv6 address"));
-        assert_eq!(check_address("[192.0.2.1, '2001:db8::1']"), Ok(()));
     }
 }

@@ -4,9 +4,12 @@ use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::checks::RequiredPort;
 use k3sup_rs_cluster::k3s::diagnose::{diagnose, log_excerpt};
+use k3sup_rs_cluster::k3s::installed::DERIVED_PREFIX;
 use k3sup_rs_cluster::k3s::log::SEARCHED_LINES;
 use k3sup_rs_cluster::layout::{K3sNode, Role, ServerComponents};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::pki::token::derive_agent_password;
+use k3sup_rs_core::secret::Secret;
 use k3sup_rs_distribution::{
     Files, FirewallNeeds, KubernetesNode, NodeInputs, Preparation, Provisioner, RunState,
     SettingLookup,
@@ -51,6 +54,10 @@ impl Provisioner for K3sProvisioner {
 
     fn installs_charts(&self) -> bool {
         true
+    }
+
+    fn derive_agent_secret(&self, server_secret: &Secret) -> Secret {
+        Secret::new(format!("{DERIVED_PREFIX}{}", derive_agent_password(server_secret).expose()))
     }
 
     fn duties(&self, engine: &Engine, vars: &Vars) -> ServerComponents {

@@ -150,9 +150,9 @@ async fn save_snapshot(
         return Ok(());
     }
     let request = SaveRequest { name: SNAPSHOT_NAME.to_owned(), target: SaveTarget::Any };
-    snapshot::save(context, &request).await.map(drop).map_err(|failure| {
-        failure.hint("nothing was upgraded; `--no-snapshot` upgrades without a snapshot")
-    })
+    snapshot::save_copies(context, &request, snapshot::Copies::Local).await.map(drop).map_err(
+        |failure| failure.hint("nothing was upgraded; `--no-snapshot` upgrades without a snapshot"),
+    )
 }
 
 /// Returns the versions of the ready nodes. Those selected by `--limit` are upgraded to `target`.

@@ -428,8 +428,9 @@ fn executor_cache(facts: &Facts) -> Option<&str> {
     let (directory, name) = facts.executor_path.rsplit_once('/')?;
     let hash = name.strip_prefix("k3sup-rs-")?;
     let pushed = hash.len() == 16 && facts.executor_sha256.starts_with(hash);
-    let is_cache_dir =
-        directory.ends_with("/k3sup-rs") || directory.starts_with("/var/tmp/k3sup-rs-");
+    let is_cache_dir = directory
+        .rsplit_once("/k3sup-rs")
+        .is_some_and(|(_, user)| user.chars().all(|it| it == '-' || it.is_ascii_digit()));
     (pushed && is_cache_dir && sanitize_word(directory) == directory).then_some(directory)
 }
 

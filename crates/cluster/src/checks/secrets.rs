@@ -15,19 +15,25 @@ impl StoredSecrets {
 }
 
 /// Returns the finding about the `stored` Secrets, or about the reason that they could not be read.
-/// There is none for a cluster that neither `is_configured` to encrypt them nor has encrypted any.
+/// `is_configured` says whether the inventory asks for encryption.
 pub fn check_secrets(stored: Result<&StoredSecrets, &str>, is_configured: bool) -> Option<Finding> {
     let stored = match stored {
         Ok(stored) => stored,
         Err(reason) => return is_configured.then(|| Finding::unknown(Check::Kubernetes, reason)),
     };
-    (is_configured || stored.encrypted > 0).then(|| match stored.problem() {
-        None => Finding::passed(Check::Kubernetes, "Secrets are encrypted"),
-        Some(problem) => Finding {
-            why: "whoever can read a server's disk or a snapshot can read those Secrets",
-            ..Finding::warning(Check::Kubernetes, "Secrets in plain text", problem)
-                .with_action(Remedy::run("secrets-encrypt enable"))
-        },
+    let is_on = is_configured || stored.encrypted > 0;
+    let Some(problem) = stored.problem() else {
+        return is_on.then(|| Finding::passed(Check::Kubernetes, "Secrets are encrypted"));
+    };
+    let setting = if is_on {
+        Remedy::default()
+    } else {
+        Remedy::manual("put `secrets-encryption: true` into `config` of all servers")
+    };
+    Some(Finding {
+        why: "whoever can read a server's disk or a snapshot can read those Secrets",
+        ..Finding::warning(Check::Kubernetes, "Secrets in plain text", problem)
+            .with_action(setting.then(Remedy::run("secrets-encrypt enable")))
     })
 }
 
@@ -49,7 +55,7 @@ mod tests {
         assert_eq!(severity(&[encrypted], true), Some(Severity::Good));
         assert_eq!(severity(&[plain], true), Some(Severity::Warning));
         assert_eq!(severity(&[plain, encrypted], false), Some(Severity::Warning));
-        assert_eq!(severity(&[plain], false), None, "the default of K3s");
+        assert_eq!(severity(&[plain], false), Some(Severity::Warning));
         assert_eq!(check_secrets(Err("down"), true).unwrap().severity, Severity::Unknown);
     }
 }

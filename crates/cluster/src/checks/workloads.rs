@@ -199,7 +199,7 @@ fn redundancy_remedy(node: &NodeLoss, stateful: &[String]) -> Remedy {
     let advice = [
         (
             &without_data,
-            "run two or more replicas, and spread them with `topologySpreadConstraints`",
+            "run two or more replicas, and spread them with `topologySpreadConstraints`; a workload that has both needs `kubectl rollout restart`",
         ),
         (
             &with_data,

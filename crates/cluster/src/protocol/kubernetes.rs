@@ -487,6 +487,8 @@ pub struct ManifestReport {
     pub changes: Vec<ObjectChange>,
     /// Messages for the user, which name each object that is deleted or kept.
     pub warnings: Vec<String>,
+    /// The edits after which an application starts without its files. Only a query lists them.
+    pub lost_storage: Vec<String>,
     /// The error that ended the action.
     pub failure: Option<ApiError>,
 }

@@ -173,7 +173,7 @@ pub fn generate_password() -> Result<Secret, TokenError> {
     Ok(Secret::new(hex::encode(bytes.as_slice())))
 }
 
-/// Returns the password with which agents join a built-in cluster that has no `agent-token`.
+/// Returns the password with which agents join a cluster that has no `agent-token`.
 ///
 /// It is derived from the servers' password, so it needs no backup and changes with every rotation.
 /// The derivation is slow, because an agent could use it to guess a password that a user chose.

@@ -1,9 +1,10 @@
 //! Prepares a run on K3s: validates each host's settings before anything is changed, and selects
 //! the K3s to install on it.
 
-mod agent_token;
 mod cgroups;
+mod defaults;
 mod installed;
+mod ip_versions;
 pub(crate) mod networks;
 pub(crate) mod proxy;
 mod source;
@@ -79,20 +80,15 @@ impl<'a> ReleasePlanner<'a> {
     /// # Errors
     /// Returns an error if `config` has forbidden settings or no K3s binary is available.
     pub(crate) async fn prepare_k3s(&mut self, installs: bool) -> Result<Preparation, Failure> {
-        let hosts = self.k3s_hosts()?;
+        let mut hosts = self.k3s_hosts()?;
         validate_settings(&hosts)?;
+        ip_versions::check(self.run)?;
         let new_settings: BTreeSet<&String> =
             hosts.iter().flat_map(|host| &host.new_settings).collect();
         for warning in new_settings.iter().filter_map(|name| flags::unknown_setting_warning(name)) {
             self.run.warn(warning);
         }
         let external = self.uses_external_datastore(&hosts);
-        let mut preparation = Preparation {
-            manifests: Vec::new(),
-            differences: differences(&hosts),
-            has_external_datastore: external,
-            hosts: Vec::new(),
-        };
         let mut sources = K3sSourceResolver::new(self.run.is_check_mode());
         // A run that does not install K3s needs no binary.
         let choices = if installs {
@@ -102,7 +98,25 @@ impl<'a> ReleasePlanner<'a> {
         } else {
             Vec::new()
         };
-        let (mut choices, mut planned) = (choices.into_iter(), Vec::new());
+        let mut resolved = Vec::new();
+        for (host, choice) in hosts.iter().zip(&choices) {
+            let source = sources.resolve(&host.source_settings, &host.architecture, choice).await?;
+            let is_empty = |key: &str| source.get(key).is_none_or(|value| value == "");
+            if !matches!(choice, VersionChoice::Keep(_)) && is_empty("binary") && is_empty("url") {
+                let name = &host.name;
+                self.run.warn(format!("{name}: without --check, a run would download K3s first"));
+            }
+            resolved.push(source);
+        }
+        let version = |source: &Json| Version::parse(source.get("version")?.as_str()?);
+        let planned: Vec<Version> = resolved.iter().filter_map(version).collect();
+        defaults::encrypt_secrets(self.run, &mut hosts, &planned);
+        let mut preparation = Preparation {
+            differences: differences(&hosts),
+            has_external_datastore: external,
+            ..Preparation::default()
+        };
+        let mut resolved = resolved.into_iter();
         for host in hosts {
             let mut config = flags::settings_for_role(host.role, &host.config);
             endpoint::normalize_s3_endpoint(&mut config);
@@ -116,22 +130,7 @@ impl<'a> ReleasePlanner<'a> {
             let unknown: Vec<&String> = host.new_settings.iter().filter(is_unknown).collect();
             vars.insert("k3s_unknown_settings".to_owned(), Var::Plain(json!(unknown)));
             vars.insert("k3s_new_settings".to_owned(), Var::Plain(json!(host.new_settings)));
-            if let Some(choice) = choices.next() {
-                let source =
-                    sources.resolve(&host.source_settings, &host.architecture, &choice).await?;
-                let is_empty = |key: &str| source.get(key).is_none_or(|value| value == "");
-                if !matches!(choice, VersionChoice::Keep(_))
-                    && is_empty("binary")
-                    && is_empty("url")
-                {
-                    self.run.warn(format!(
-                        "{}: without --check, a run would download K3s first",
-                        host.name
-                    ));
-                }
-                planned.extend(source.get("version").and_then(|it| Version::parse(it.as_str()?)));
-                vars.insert("k3s_source".to_owned(), Var::Plain(source));
-            }
+            vars.extend(resolved.next().map(|it| ("k3s_source".to_owned(), Var::Plain(it))));
             preparation.hosts.push(HostPreparation {
                 disables_kubelet: host.config.get("disable-agent") == Some(&Json::Bool(true)),
                 name: host.name,
@@ -142,7 +141,8 @@ impl<'a> ReleasePlanner<'a> {
         if let Some(warning) = Version::unchecked_warning(&planned, "K3s", NEWEST_CHECKED) {
             self.run.warn(warning);
         }
-        agent_token::inherit_from_environment(self.run, &mut preparation.hosts);
+        defaults::set_agent_token(self.run, &mut preparation)?;
+        defaults::keep_s3_folder(self.run, &mut preparation);
         Ok(preparation)
     }
 

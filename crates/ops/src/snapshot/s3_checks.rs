@@ -15,6 +15,7 @@ use k3sup_rs_ssh::Progress;
 use serde_json::json;
 
 use super::lineage::Lineage;
+use super::s3_folder::S3Folder;
 use super::s3_probe::{self, OWNER, S3Probe, S3ProbeResult};
 use super::{SnapshotSettings, settings};
 use crate::restore::check::UNTOUCHED;
@@ -33,12 +34,14 @@ fn with_keys(settings: &SnapshotSettings) -> Option<&S3Config> {
 async fn run_on_a_server(
     inventory: &Inventory,
     connector: &InventoryConnector,
-    probe: &S3Probe,
+    settings: &SnapshotSettings,
+    mut probe: S3Probe,
 ) -> Option<S3ProbeResult> {
     for host in inventory.servers() {
         let Ok(mut server) = ServerSession::open(inventory, connector, host).await else {
             continue;
         };
+        probe.folder = S3Folder::of(settings, [&server.facts])?;
         let Ok(mut result) = server.client.task::<S3ProbeResult>("s3", &json!(probe), false).await
         else {
             continue;
@@ -56,9 +59,8 @@ pub(crate) async fn list(
     inventory: &Inventory,
     connector: &InventoryConnector,
 ) -> Option<S3ProbeResult> {
-    let probe =
-        S3Probe { config: with_keys(&settings(inventory).ok()?)?.clone(), ..S3Probe::default() };
-    run_on_a_server(inventory, connector, &probe).await
+    let settings = settings(inventory).ok().filter(|it| with_keys(it).is_some())?;
+    run_on_a_server(inventory, connector, &settings, S3Probe::default()).await
 }
 
 /// Returns the newest snapshot in S3, for a run that would create an empty cluster.
@@ -89,8 +91,8 @@ pub(crate) async fn before_up(context: &Context, inventory: &Inventory) -> Resul
             file.display()
         ));
     }
-    if let Some(config) = with_keys(&settings) {
-        if !test(context, inventory, config).await? {
+    if with_keys(&settings).is_some() {
+        if !test(context, inventory, &settings).await? {
             return Ok(());
         }
     } else {
@@ -104,11 +106,11 @@ pub(crate) async fn before_up(context: &Context, inventory: &Inventory) -> Resul
         .map_err(|error| cluster_state::io_failure(&record, &error))
 }
 
-/// Returns whether `config` has passed.
+/// Returns whether the settings have passed.
 async fn test(
     context: &Context,
     inventory: &Inventory,
-    config: &S3Config,
+    settings: &SnapshotSettings,
 ) -> Result<bool, Failure> {
     let (options, observer) = (&context.options, context.clone());
     let on_progress = move |host: &str, progress| {
@@ -119,16 +121,24 @@ async fn test(
     let connector =
         InventoryConnector::new(inventory, &context.login()?, true, Arc::new(on_progress));
     let probe = S3Probe {
-        config: config.clone(),
+        folder: S3Folder::default(),
         writes: !options.check,
         owner: (inventory.distribution == Distribution::K3s)
             .then(|| inventory.cluster_name.clone()),
         former_owner: options.from_cluster.clone(),
     };
     let connector = connector.with_binaries(options.bin_dir.as_deref());
-    let Some(result) = run_on_a_server(inventory, &connector, &probe).await else {
+    let Some(result) = run_on_a_server(inventory, &connector, settings, probe).await else {
         return Ok(false);
     };
+    if let Some(owner) = &result.other_owner {
+        let remedy = Remedy::manual("set another `snapshot.s3.folder`").then_again();
+        let marker = format!("delete the object {OWNER} in that folder");
+        return Err(Refusal::new(s3_probe::shared_folder(owner), remedy)
+            .or(Remedy::manual(marker).then_again().when("that cluster no longer exists"))
+            .nothing_changed()
+            .into());
+    }
     let failure = result.failure.map(|reason| format!("`snapshot.s3` does not work on {reason}"));
     if let Some(message) =
         failure.as_ref().filter(|_| result.is_rejected && !options.preflight.force)

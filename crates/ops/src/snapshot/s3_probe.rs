@@ -9,6 +9,8 @@ use k3sup_rs_node::node::snapshots::s3::{Bucket, S3Error};
 use k3sup_rs_volumes::Server;
 use serde::{Deserialize, Serialize};
 
+use super::s3_folder::S3Folder;
+
 /// The object that names the K3s cluster which uses a folder.
 pub(super) const OWNER: &str = "k3sup-rs-cluster";
 
@@ -17,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// A test of S3 settings.
 #[derive(Default, Serialize, Deserialize)]
 pub struct S3Probe {
-    pub(super) config: S3Config,
+    pub(super) folder: S3Folder,
     /// Also writes, reads and deletes an object.
     pub(super) writes: bool,
     /// The cluster to record as the folder's owner, unless it has one other than `former_owner`.
@@ -33,6 +35,8 @@ pub struct S3ProbeResult {
     /// Whether the service has rejected the settings. Otherwise a failure may be temporary.
     pub(crate) is_rejected: bool,
     pub(super) warnings: Vec<String>,
+    /// The other K3s cluster that uses the folder.
+    pub(super) other_owner: Option<String>,
     /// The endpoint, as the server sees it.
     pub(crate) server: Server,
 }
@@ -44,7 +48,7 @@ pub(super) fn open(config: &S3Config) -> Result<Bucket, S3Error> {
 impl S3Probe {
     /// Runs the test on this machine.
     pub async fn run(&self) -> S3ProbeResult {
-        let server = Server::resolve(&self.config.endpoint).await;
+        let server = Server::resolve(&self.folder.config.endpoint).await;
         let mut result = S3ProbeResult { server, ..S3ProbeResult::default() };
         if let Err(error) = self.fill(&mut result).await {
             result.is_rejected = matches!(error, S3Error::Denied { .. } | S3Error::Missing { .. });
@@ -54,9 +58,20 @@ impl S3Probe {
     }
 
     async fn fill(&self, result: &mut S3ProbeResult) -> Result<(), S3Error> {
-        let bucket = open(&self.config)?;
-        result.snapshots = bucket.list().await?;
-        if !self.writes {
+        let mut folder = self.folder.clone();
+        folder.config.timeout = folder.config.timeout.min(TIMEOUT);
+        result.snapshots = folder.open().await?.list().await?;
+        let bucket = Bucket::open(&folder.config)?;
+        // Keys that can only upload cannot tell.
+        let owner = match &self.owner {
+            Some(cluster) => bucket.read_marker(OWNER).await.ok().map(|owner| (cluster, owner)),
+            None => None,
+        };
+        let is_other = |it: &&String| {
+            ![&self.owner, &self.former_owner].into_iter().flatten().any(|own| own == *it)
+        };
+        result.other_owner = owner.iter().flat_map(|it| &it.1).find(is_other).cloned();
+        if !self.writes || result.other_owner.is_some() {
             return Ok(());
         }
         let name = format!("k3sup-rs-test-{}", crate::journal::new_run_id().0);
@@ -67,18 +82,15 @@ impl S3Probe {
                 "S3 does not return what was written, so a restore needs other keys".to_owned(),
             );
         }
-        if let (Err(error), 1..) = (bucket.remove(&name).await, self.config.retention) {
+        if let (Err(error), 1..) = (bucket.remove(&name).await, folder.config.retention) {
             result.warnings.push(format!("expired snapshots will stay in S3: {error}; if that is intended, set `snapshot.s3.retention: 0`"));
         }
-        let Some(cluster) = &self.owner else { return Ok(()) };
-        match bucket.read_marker(OWNER).await {
-            Ok(owner) if owner.is_none() || owner == self.former_owner => {
-                bucket.write_marker(OWNER, cluster).await?;
+        match owner {
+            Some((cluster, owner)) if owner.as_ref() != Some(cluster) => {
+                bucket.write_marker(OWNER, cluster).await
             }
-            Ok(Some(owner)) if owner != *cluster => result.warnings.push(shared_folder(&owner)),
-            _ => {}
+            _ => Ok(()),
         }
-        Ok(())
     }
 }
 

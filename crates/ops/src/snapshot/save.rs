@@ -46,8 +46,25 @@ pub enum SaveOutcome {
     Saved(SnapshotList),
 }
 
-/// Saves a snapshot, and verifies it by reading it back.
+/// The copies without which saving has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Copies {
+    /// The one on the server.
+    Local,
+    /// Also the one in S3, if that is configured.
+    All,
+}
+
+/// Saves a snapshot, and verifies it by reading it back. Fails if it does not reach S3.
 pub async fn save(context: &Context, request: &SaveRequest) -> Result<SaveOutcome, Failure> {
+    save_copies(context, request, Copies::All).await
+}
+
+pub(crate) async fn save_copies(
+    context: &Context,
+    request: &SaveRequest,
+    copies: Copies,
+) -> Result<SaveOutcome, Failure> {
     check_base(&request.name).map_err(|reason| {
         Failure::new(ExitCode::BadInput, format!("the snapshot name `{}` {reason}", request.name))
     })?;
@@ -64,7 +81,7 @@ pub async fn save(context: &Context, request: &SaveRequest) -> Result<SaveOutcom
     let required_count =
         if request.target == SaveTarget::All { inventory.servers().count() } else { 1 };
     let action = async |stores: &mut SnapshotStores, journal: &mut StepJournal| {
-        save_on_servers(context, request, stores, journal, required_count).await
+        save_on_servers(context, request, stores, journal, required_count, copies).await
     };
     OperationRequest::new(context, OperationSpec::SAVE_SNAPSHOT, &inventory)
         .run(async |operation| {
@@ -85,8 +102,9 @@ async fn save_on_servers(
     stores: &mut SnapshotStores,
     journal: &mut StepJournal,
     required_count: usize,
+    copies: Copies,
 ) -> Result<SnapshotList, Failure> {
-    let mut saved = Vec::new();
+    let (mut saved, mut is_only_local) = (Vec::new(), false);
     let mut problems = std::mem::take(&mut stores.problems);
     for server in &mut stores.servers {
         let result = save_and_verify(server, &request.name).await.map_err(Failure::from);
@@ -94,6 +112,7 @@ async fn save_on_servers(
         journal.record_step(&server.name, "save", journal_message);
         match result {
             Ok((view, warning)) => {
+                is_only_local |= warning.is_some();
                 problems.extend(warning.map(|text| {
                     Failure::new(ExitCode::HostFailed, format!("{}: {text}", server.name))
                 }));
@@ -112,6 +131,10 @@ async fn save_on_servers(
     if saved.len() < required_count {
         let summary = format!("snapshots taken: {} of {required_count}", saved.len());
         return Err(failures::combined(ExitCode::HostFailed, &summary, &problems));
+    }
+    if is_only_local && copies == Copies::All {
+        let summary = "the snapshot is saved only on its server";
+        return Err(failures::combined(ExitCode::HostFailed, summary, &problems));
     }
     Ok(SnapshotList { snapshots: saved, problems: messages })
 }

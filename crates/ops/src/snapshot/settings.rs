@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_cluster::snapshots::check_base;
 use k3sup_rs_cluster::snapshots::schedule::{check_cron_job_schedule, parse_duration};
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -29,6 +30,8 @@ pub struct SnapshotSettings {
     pub retention: Option<usize>,
     /// The S3 settings.
     pub s3: Option<S3Config>,
+    /// Whether the folder in `s3` is a default, which yields to the one that the servers use.
+    pub(crate) has_default_folder: bool,
 }
 
 /// An invalid setting in the `snapshot` variable.
@@ -192,12 +195,28 @@ pub fn settings(inventory: &Inventory) -> Result<SnapshotSettings, Failure> {
         Ok(Json::String(dir)) if !dir.is_empty() => Some(dir),
         _ => None,
     };
-    let s3 = raw.s3.map(|s3| s3.into_config(raw.retention)).transpose();
+    let mut s3 = raw.s3;
+    let mut has_default_folder = false;
+    if inventory.distribution == Distribution::K3s
+        && let Some(s3 @ RawS3Settings { folder: None, config_secret: None, .. }) = &mut s3
+    {
+        let configured = evaluated("(config | default({}))['etcd-s3-folder']").ok();
+        let configured = configured.and_then(|it| Some(it.as_str()?.to_owned()));
+        has_default_folder = configured.is_none();
+        s3.folder = configured.or_else(|| Some(inventory.cluster_name.clone()));
+    }
+    let s3 = s3.map(|s3| s3.into_config(raw.retention)).transpose();
     let s3 = s3.map_err(rejected)?;
     if let Some(s3) = &s3 {
         distribution.check_s3_endpoint(&s3.endpoint).map_err(rejected)?;
     }
-    Ok(SnapshotSettings { name, dir: configured_dir(), retention: raw.retention, s3 })
+    Ok(SnapshotSettings {
+        name,
+        dir: configured_dir(),
+        retention: raw.retention,
+        s3,
+        has_default_folder,
+    })
 }
 
 /// Validates the settings of the snapshot monitor.

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{OptionFuture, join_all};
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::layout::{Role, external_installation};
-use k3sup_rs_cluster::protocol::{Change, FileContent};
+use k3sup_rs_cluster::protocol::{Change, Facts, FileContent};
 use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_node::node::config::S3Config;
@@ -17,6 +17,7 @@ use k3sup_rs_runner::reach::InventoryConnector;
 use super::SnapshotSettings;
 use super::error::SnapshotError;
 use super::lineage::Lineage;
+use super::s3_folder::S3Folder;
 use crate::client::{ClientResult, HostClient, put_private_file};
 use crate::distribution::{self, Distribution};
 use crate::failures;
@@ -37,6 +38,7 @@ pub(super) struct SnapshotServer {
     pub(super) name: String,
     pub(super) client: HostClient<'static>,
     pub(super) location: NodeLocation,
+    facts: Facts,
     pub(super) distribution: &'static dyn Distribution,
     /// The directory that acts as `/` on a lab host (a simulated host on the control node); empty
     /// on a real host.
@@ -95,7 +97,9 @@ impl SnapshotStores {
                 Err(error) => problems.push(error.into()),
             }
         }
-        let bucket = match settings.s3.as_ref().map(Bucket::open).transpose() {
+        let folder = S3Folder::of(settings, servers.iter().map(|it| &it.facts));
+        let bucket = match OptionFuture::from(folder.as_ref().map(S3Folder::open)).await.transpose()
+        {
             Ok(bucket) => bucket,
             Err(error) => {
                 problems.push(SnapshotError::S3(error).into());
@@ -259,6 +263,7 @@ async fn server(
         metadata_dir: distribution.snapshot_metadata_dir(&location, &root),
         lab_root: root,
         location,
+        facts,
         client,
     })
 }

@@ -19,6 +19,9 @@ const CURRENT: &str = "token";
 /// The file with the new token of a rotation, until all hosts have it.
 const PENDING: &str = "token.next";
 
+/// The file with the token that a restore has yet to bring back. It lasts until [`CURRENT`] changes.
+const DISPLACED: &str = "token.displaced";
+
 /// The prefix of the files with all other tokens.
 const ARCHIVE_PREFIX: &str = "token.old-";
 
@@ -63,11 +66,23 @@ impl TokenStore {
             (text, None) => text.map(|damaged| self.archive_text(&damaged)).transpose()?,
         };
         self.write(CURRENT, &file_content(token))?;
+        let displaced = self.directory.join(DISPLACED);
+        k3sup_rs_core::fs::remove_file(&displaced)
+            .map_err(|error| io_failure(&displaced, &error))?;
         Ok(archived)
     }
 
     pub(super) fn set_pending(&self, token: &Token) -> Result<(), Failure> {
         self.write(PENDING, &file_content(token)).map(drop)
+    }
+
+    pub(crate) fn displaced(&self) -> Result<Option<Token>, Failure> {
+        read(&self.directory.join(DISPLACED))
+    }
+
+    pub(crate) fn set_displaced(&self, token: &Token) -> Result<(), Failure> {
+        self.keep(token)?;
+        self.write(DISPLACED, &file_content(token)).map(drop)
     }
 
     /// Ends a pending rotation. Its token is archived, unless it has become the current one.

@@ -5,6 +5,7 @@
 
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::ClusterView;
@@ -28,6 +29,8 @@ impl Run<'_> {
         let preparation = self.provisioner().prepare(self, installs).await?;
         self.cluster.differences = preparation.differences;
         self.cluster.has_external_datastore = preparation.has_external_datastore;
+        self.cluster.has_underived_agent_token =
+            self.fleet.distribution == Distribution::K3s && !preparation.derives_agent_token;
         self.cluster.own_manifests = preparation.manifests;
         for host in preparation.hosts {
             if let Some(location) = self.cluster.locations.get_mut(&host.name) {

@@ -406,11 +406,12 @@ impl FakeWorld {
 
     fn run(&mut self, name: &str, argv: &[String]) -> Output {
         self.ran.push((name.to_owned(), argv.to_vec()));
-        // Simulate moving a removed member's data away with `mv`.
-        if argv[0] == "mv" {
+        // Simulate moving a removed member's data away.
+        if let [.., below, backup] = argv
+            && backup.starts_with(&format!("{below}-removed-"))
+        {
             self.host(name).disk = None;
-            let below = argv[1].clone();
-            self.host(name).files.retain(|path, _| !path.starts_with(&below));
+            self.host(name).files.retain(|path, _| !path.starts_with(below));
         }
         // Simulate the script that removes a node's directory.
         if argv.len() > 2 && argv[..2] == ["sh", "-s"] {

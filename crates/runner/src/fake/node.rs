@@ -12,7 +12,7 @@ use k3sup_rs_core::quorum::quorum;
 use k3sup_rs_core::version::k3s_binary_version;
 use sha2::{Digest, Sha256};
 
-use super::FakeWorld;
+use super::{FakeFile, FakeWorld};
 
 /// The content of a node's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -205,6 +205,12 @@ impl FakeWorld {
         } else if self.hosts[name].role == Some(Role::Server) && self.member(name).is_none() {
             return Err(refuse("this member was removed from its cluster"));
         }
+        if self.text(name, &layout.config_file).contains("secrets-encryption: true") {
+            let keys = format!("{}/server/cred/encryption-config.json", layout.data_dir);
+            self.host(name)
+                .files
+                .insert(keys, FakeFile { content: Some("{}".into()), mode: 0o600 });
+        }
         let configured = self.configured(name);
         let version = k3s_binary_version(self.text(name, &layout.binary).as_bytes());
         self.started.push(name.to_owned());
@@ -240,7 +246,9 @@ impl FakeWorld {
             return Err(refuse("the cluster has no leader"));
         }
         // Without an agent token, K3s's agents use that of the servers.
-        let has_agent_token = self.distribution == Distribution::Embedded;
+        let agent_token = format!("{}/agent-token", self.layout(&via).config_dir);
+        let has_agent_token = self.distribution == Distribution::Embedded
+            || self.hosts[&via].files.contains_key(&agent_token);
         let user = if has_agent_token && self.hosts[name].role == Some(Role::Agent) {
             "node"
         } else {

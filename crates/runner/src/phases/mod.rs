@@ -190,7 +190,9 @@ async fn run_phase(run: &mut Run<'_>, phase: Phase, playbook: &Playbook) -> Resu
         Phase::RequireToken => choose_token(run, true).await?,
         Phase::PlanRollout => plan_rollout(run),
         Phase::ReadWorkloads => prepare_workloads(run).await?,
-        Phase::CheckConfiguration => check_planned_configuration(run, playbook)?,
+        Phase::CheckConfiguration => {
+            run.planned_files = check_planned_configuration(run, playbook)?;
+        }
         Phase::CheckSnapshots => warn_about_snapshots(run),
         Phase::RequireServers => require(run, Requirement::ServersForTargets).await?,
         Phase::RequireAddresses => require(run, Requirement::Addresses).await?,

@@ -13,14 +13,14 @@ use crate::context::RunContext;
 use crate::hosts::host::HostRun;
 
 /// The content of a host's files, by path. This is also the order in which a node reads them.
-pub(super) type HostFiles = BTreeMap<String, String>;
+pub(crate) type HostFiles = BTreeMap<String, String>;
 
 /// Refuses a playbook that would write a value that its file cannot hold, or a
-/// configuration that the node cannot read.
+/// configuration that the node cannot read. Returns the files of each host.
 pub(crate) fn check_planned_configuration(
     run: &Run<'_>,
     playbook: &Playbook,
-) -> Result<(), Failure> {
+) -> Result<BTreeMap<String, HostFiles>, Failure> {
     let mut files: BTreeMap<String, HostFiles> = BTreeMap::new();
     let is_changed = |host: &HostRun| !host.observe_only && host.connect_error.is_none();
     visit_planned_files(run, playbook, &is_changed, &VarLayer::new(), &mut |file| {
@@ -48,7 +48,8 @@ pub(crate) fn check_planned_configuration(
     })?;
     run.hosts.iter().try_for_each(|host| {
         files.get(host.name()).map_or(Ok(()), |files| check_node_files(run, host, files))
-    })
+    })?;
+    Ok(files)
 }
 
 /// Parses those of `files` that the node on `host` reads when it starts.

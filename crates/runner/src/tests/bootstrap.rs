@@ -26,7 +26,7 @@ fn assert_up(stage: &TestCluster) {
         let bootstrap = host.files.iter().find(|(path, _)| path.ends_with("bootstrap.yaml"));
         let text = String::from_utf8_lossy(bootstrap.unwrap().1.content.as_ref().unwrap());
         let is_k3s = bootstrap.unwrap().0.contains("/k3s/");
-        assert_eq!(text.contains("cluster-init: true"), servers == 1 && is_k3s, "{text}");
+        assert!(!text.contains("cluster-init: true"), "{text}");
         assert_eq!(text.contains("cluster-init: false"), servers == 1 && !is_k3s, "{text}");
     }
     assert!(!world.quorum_lost);

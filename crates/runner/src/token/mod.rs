@@ -89,7 +89,8 @@ fn token_in(host: &HostRun, path: &str) -> Option<Token> {
 
 /// Makes `password` the run's token, and derives the agents' default from it.
 pub(crate) fn use_token(run: &mut Run<'_>, password: Secret) {
-    let agent_secret = run.provisioner().default_agent_secret(&password);
+    let agent_secret =
+        (!password.is_empty()).then(|| run.provisioner().derive_agent_secret(&password));
     for secret in agent_secret.iter().chain([&password]) {
         run.context.masker.add_token(secret);
     }
@@ -211,9 +212,32 @@ pub(crate) async fn token_findings(run: &mut Run<'_>, purpose: SurveyPurpose) ->
             let message = format!("the token on {name} is not the inventory's `agent_token`");
             let warning = finding(Severity::Warning, message, Remedy::up());
             findings.push(Finding { host: Some(name), ..warning });
+        } else if purpose == SurveyPurpose::Doctor && has_server_token(run, host, &survey) {
+            let separate = if run.cluster.has_underived_agent_token {
+                Remedy::manual("set `agent_token` in the inventory to a new secret")
+            } else {
+                Remedy::default()
+            };
+            let remedy = separate.then(Remedy::up()).then(Remedy::run("token rotate"));
+            let message =
+                format!("{name} has the servers' token, with which it could join as a server");
+            let (value, warning) =
+                ("servers' token".to_owned(), finding(Severity::Warning, message, remedy));
+            findings.push(Finding { host: Some(name), value, ..warning });
         }
     }
     findings
+}
+
+/// Returns whether `host` is an agent with the servers' token. An adopted one may have it in any file.
+fn has_server_token(run: &Run<'_>, host: &HostRun, survey: &TokenSurvey) -> bool {
+    let tokens = configured_token(run, host).zip(survey.token());
+    let is_installed = host.facts().is_some_and(|facts| !facts.k3s.is_empty());
+    host.fleet.role == Some(Role::Agent)
+        && tokens.map_or_else(
+            || is_installed && k3s_agents_share_token(run),
+            |(own, cluster)| own.password == cluster.password,
+        )
 }
 
 /// Returns whether `host` is an agent whose token differs from the inventory's `agent_token`.
@@ -231,7 +255,8 @@ fn has_wrong_agent_token(run: &Run<'_>, host: &HostRun, survey: &TokenSurvey) ->
     let (Some(own), Some(cluster)) = (configured_token(run, host), survey.token()) else {
         return false;
     };
-    let derived = run.provisioner().default_agent_secret(&cluster.password);
+    let derived = (!run.cluster.has_underived_agent_token)
+        .then(|| run.provisioner().derive_agent_secret(&cluster.password));
     host.fleet.role == Some(Role::Agent)
         && own.password != cluster.password
         && derived.map_or_else(|| k3s_agents_share_token(run), |derived| own.password != derived)

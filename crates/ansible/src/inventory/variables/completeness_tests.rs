@@ -19,7 +19,7 @@ const INTERNAL: &str = "k3sup_api_host k3sup_api_servers k3sup_files k3sup_host_
     k3sup_helm k3sup_is_user_data k3sup_new_release k3sup_outdated_agents k3sup_power_off k3sup_previous_files k3sup_repair k3sup_repairs \
     k3sup_kernel_settings k3sup_plans_kernel k3sup_ready_servers first groups inventory_hostname item k3s_after_restore \
     k3s_ca_path k3s_command k3s_config k3s_datastore k3s_environment k3s_external \
-    k3s_has_agent_token k3s_adopted k3s_new_settings k3s_server_url k3s_settings \
+    k3s_has_agent_token k3s_derives_agent_token k3s_s3_folder k3s_adopted k3s_new_settings k3s_server_url k3s_settings \
     k3s_source k3sup_network node_directories node_files withheld_files \
     k3s_unknown_settings leaving_host leaving_node k3sup_firewall_rules reboot_all reboot_never run \
     maintenance_awaited maintenance_drains maintenance_failed \

@@ -5,6 +5,7 @@
 //! I/O itself; [`Files`] supplies the contents. A file counts as this program's own (`is_own`) if
 //! one of its first two lines is the header that k3sup-rs writes.
 
+mod choices;
 mod command;
 mod environment;
 mod expand;
@@ -15,6 +16,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub use choices::{AgentToken, ClusterChoices, DERIVED_PREFIX, ServerChoices};
 use command::CommandLine;
 pub use command::{stray_words, without_flags};
 pub use environment::{parse_environment, with_variables};
@@ -74,6 +76,8 @@ pub struct K3sInstallation {
     /// The environment variables that the service's files set. Secrets may be among them.
     #[serde(default)]
     pub variables: BTreeMap<String, String>,
+    /// The settings that a server keeps if the inventory is silent.
+    pub choices: ServerChoices,
 }
 
 /// Omits the fields that may contain secrets.
@@ -261,9 +265,12 @@ impl InstallationScanner<'_> {
             .cloned()
             .or(config_flag)
             .unwrap_or_else(|| format!("{}/etc/rancher/k3s/config.yaml", self.root));
-        let mut settings = self.settings_from_files(&config_file, is_own);
-        settings::add_flags(&mut settings, &flags);
-        settings::add_environment(&mut settings, &environment);
+        let [settings, all_settings] = [is_own, true].map(|include_generated| {
+            let mut settings = self.settings_from_files(&config_file, include_generated);
+            settings::add_flags(&mut settings, &flags);
+            settings::add_environment(&mut settings, &environment);
+            settings
+        });
         let environment_text = self.files.text(&environment_file).unwrap_or_default();
         let mut installed = K3sInstallation {
             is_server,
@@ -279,7 +286,9 @@ impl InstallationScanner<'_> {
             node_name: String::new(),
             arguments,
             variables: environment,
+            choices: ServerChoices::default(),
         };
+        installed.choices = ServerChoices::read(self.files, self.root, &installed, &all_settings);
         installed.node_name = self.node_name(&installed);
         Some(installed)
     }

@@ -154,3 +154,33 @@ fn an_unknown_switch_does_not_hide_the_flag_after_it() {
     assert!(k3s.is_on("future-switch"));
     assert_eq!((k3s.data_dir(), k3s.setting("kubelet-arg")), (Some("/data"), Some("--v=2")));
 }
+
+#[test]
+fn a_cluster_keeps_what_its_servers_have_chosen() {
+    const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
+    const TOKEN: &str = "/etc/rancher/k3s/agent-token";
+    let own = format!("{GENERATED_HEADER}\n{}", unit("k3s", "    server\n"));
+    let choices = |files: &[(&str, &str)]| {
+        let files = [files, &[("/etc/systemd/system/k3s.service", own.as_str())]].concat();
+        let found = find(&FakeFiles::new(&files), "", "s1");
+        let cluster = ClusterChoices::of(&found);
+        let token = match cluster.agent_token() {
+            AgentToken::Shared => "shared",
+            AgentToken::Derived => "derived",
+            AgentToken::Kept(token) => token,
+        };
+        let (is_new, encrypts) = (cluster.is_new(), cluster.encrypts_secrets());
+        format!("{is_new} {encrypts} {token} {:?}", cluster.s3_folder())
+    };
+    assert_eq!(choices(&[]), "true false derived None");
+    assert_eq!(choices(&[(CONFIG, "etcd-s3-bucket: b")]), r#"false false shared Some("")"#);
+    let safe = (CONFIG, "{secrets-encryption: true, agent-token-file: f}");
+    assert_eq!(choices(&[safe]), "false true derived None");
+    assert_eq!(choices(&[safe, (TOKEN, "derived-1\n")]), "false true derived None");
+    assert_eq!(choices(&[safe, (TOKEN, "mine\n")]), "false true mine None");
+    // A lost configuration does not make a cluster new, or its Secrets plain.
+    let data = ("/var/lib/rancher/k3s/server/token", "t");
+    let keys = ("/var/lib/rancher/k3s/server/cred/encryption-config.json", "{}");
+    assert_eq!(choices(&[data]), "false false shared None");
+    assert_eq!(choices(&[data, keys]), "false true shared None");
+}

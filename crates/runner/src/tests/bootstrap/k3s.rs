@@ -57,11 +57,18 @@ impl K3sCluster {
     /// Asserts that a playbook is refused for `reason` before it changes anything.
     #[track_caller]
     fn assert_refused(&mut self, playbook: &str, reason: &str) {
-        let changes = self.stage.world.lock().changes;
+        let changes = self.changes();
         let failure = block_on(self.stage.play(playbook, None)).unwrap_err();
         assert_eq!(failure.code, ExitCode::Refused, "{failure:?}");
         assert!(format!("{failure:?}").contains(reason), "{failure:?}");
-        assert_eq!(self.stage.world.lock().changes, changes);
+        assert_eq!(self.changes(), changes);
+    }
+
+    /// Returns the number of changes. Asking K3s for the state of its encryption is none.
+    fn changes(&self) -> usize {
+        let world = self.stage.world.lock();
+        let queries = world.ran.iter().filter(|(_, argv)| argv.iter().any(|it| it == "status"));
+        world.changes - queries.count()
     }
 
     fn reinstall(&self, name: &str) {

@@ -5,7 +5,6 @@
 
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::fence::FenceOperation;
-use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::json;
@@ -44,7 +43,7 @@ impl Execution<'_> {
     /// Returns whether agents use a separate token that the inventory lacks. They must never get
     /// the servers' token.
     fn has_unknown_agent_token(&self, server: &RestoreServer) -> bool {
-        let is_set = server.k3s_installation().is_some_and(K3sInstallation::has_agent_token);
+        let is_set = server.k3s_installation().is_some_and(|it| !it.is_own && it.has_agent_token());
         let host = self.job.inventory.host(&server.name);
         is_set
             && host.is_none_or(|host| {
