@@ -13,6 +13,6 @@
 - name: Name the containers that were killed
   debug:
     msg: >-
-      warning: these programs had not ended {% include 'stop-containers-timeout.j2' %} s after SIGTERM, and were killed:
+      warning: these programs had not ended {% include 'stop-containers-timeout.j2' %} s after their stop signal, and were killed:
       {{ k3sup_ended_containers.stdout_lines | unique | join(', ') }}. If you keep their data, check it before you use it again
   when: k3sup_ended_containers.stdout_lines | default([]) | length > 0

@@ -172,6 +172,8 @@ pub static SHARED: &[(&str, &str)] = embed![
     "snapshot-directory.yml",
     "start.yml",
     "stop-containers-at-shutdown.yml",
+    "record-stop-requests.yml",
+    "set-store-aside.yml",
     "stop.yml",
     "unblock-service.yml",
     "unlimited-restarts.yml",

@@ -1,5 +1,7 @@
 # Stops a node and removes everything that site.yml put on the host.
 
+- name: Prepare the stop of the containers
+  import_tasks: record-stop-requests.yml
 - name: Stop the service
   service:
     name: "{{ layout.service }}"

@@ -60,7 +60,7 @@
     # The manifests may hold the CNI plugin, without which no K3s node becomes Ready.
     - name: Start the manifests
       kube_manifests:
-        state: started
+        state: infrastructure
       failed_when: false
       when: k3s_source is defined and k3sup_node.has_api and not run.past_fence
     - name: Let the node finish starting

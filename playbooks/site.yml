@@ -131,12 +131,7 @@
             nodes_to_admit: ["{{ inventory_hostname }}"]
           when: k3sup_bootstrap.action != 'init'
         - name: Back up the removed member's data
-          command:
-            argv:
-              - mv
-              - "{{ layout.data_dir }}/server/db"
-              - "{{ layout.data_dir }}/server/db-removed-{{ run.stamp }}"
-            removes: "{{ layout.data_dir }}/server/db"
+          import_tasks: set-store-aside.yml
           when: k3sup_bootstrap.action == 'rejoin'
 
     # A stopped node is started here. A node that was already running with an older binary or configuration is restarted

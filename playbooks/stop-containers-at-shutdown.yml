@@ -1,6 +1,9 @@
 # systemd would signal K3s's containers only after the network is down, and then wait for 90 seconds. This transient unit
 # acts only at a shutdown, after K3s has stopped. The built-in node stops its containers itself.
 
+- name: Prepare the stop of the containers
+  import_tasks: record-stop-requests.yml
+  when: distribution == 'k3s'
 - name: Arrange for the containers to stop at the shutdown
   command:
     argv: [sh, -s, "{{ layout.service }}", "{% include 'stop-containers-timeout.j2' %}"]

@@ -55,6 +55,8 @@
   tasks: &stop_node
     - name: Stop the node
       block:
+        - name: Prepare the stop of the containers
+          import_tasks: record-stop-requests.yml
         - name: Stop the service
           service:
             name: "{{ layout.service }}"
@@ -77,14 +79,8 @@
         - name: Name the containers that were killed
           debug:
             msg: >-
-              these programs had not ended {{ k3sup_setting('stop_timeout') }} s after SIGTERM, and were killed:
-              {{ stopping.stdout_lines | unique | join(', ') }}. Check their data after the next start{{ advice if pods_were_ended | bool else '' }}
-          vars:
-            advice: ", and raise `stop_timeout`"
-            # Otherwise their `preStop` hooks have not run, for which more time is no substitute.
-            pods_were_ended: >-
-              {{ 0 in groups.servers | map('extract', hostvars) | selectattr('ending', 'defined')
-              | map(attribute='ending') | selectattr('rc', 'defined') | map(attribute='rc') | list }}
+              these programs had not ended {{ k3sup_setting('stop_timeout') }} s after their stop signal, and were killed:
+              {{ stopping.stdout_lines | unique | join(', ') }}. Check their data after the next start, and raise `stop_timeout`
           when: stopping.stdout | default('') | length > 0
         # A disk may be swapped while the cluster is stopped.
         - name: Let the next start wait for the node's disks

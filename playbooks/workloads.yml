@@ -11,6 +11,7 @@
     - name: List the nodes that run pods
       set_fact:
         workload_nodes: "{{ [k3sup_node_name] if k3sup_node.has_kubelet else [] }}"
+        workload_new_nodes: "{{ [k3sup_node_name] if k3sup_node.has_kubelet and not k3sup_node.registered else [] }}"
     - name: Set the labels and taints
       kube_nodes:
         nodes: "{{ ansible_play_hosts | map('extract', hostvars, 'workload_nodes') | flatten }}"
@@ -18,6 +19,28 @@
       run_once: true
       delegate_to: "{{ workload_api_host }}"
       when: k3sup_api_servers | length > 0 or not ansible_check_mode
+    # The scheduler never moves a pod, so replicas would stay on the nodes that were Ready first. Without a network plugin of
+    # the node's own, a chart may be what makes them Ready. Later tasks report a node that stays behind.
+    - name: Let the new nodes accept pods
+      run_once: true
+      delegate_to: "{{ workload_api_host }}"
+      vars:
+        new_nodes: "{{ ansible_play_hosts | map('extract', hostvars, 'workload_new_nodes') | flatten }}"
+        lacks_plugin: "{{ kubernetes_node is defined and k3sup_setting('cni') == 'none' }}"
+      when:
+        - new_nodes | length > 0 and not ansible_check_mode and ansible_play_hosts | intersect(groups.servers) | length > 0
+        - (manifests is defined or charts is defined) and not (lacks_plugin and charts is defined)
+      block:
+        - name: Start the network plugin
+          kube_manifests:
+            state: infrastructure
+          when: lacks_plugin
+        - name: Wait until the new nodes accept pods
+          kube_nodes:
+            nodes: "{{ new_nodes }}"
+            state: ready
+            timeout: 120
+          failed_when: false
     - name: Apply the manifests
       kube_manifests:
         # `replace` and `remove` prune nothing.

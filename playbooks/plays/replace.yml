@@ -19,6 +19,8 @@
         path: "{{ layout.unit_file }}"
         get_checksum: false
       register: unit
+    - name: Prepare the stop of the containers
+      import_tasks: record-stop-requests.yml
     - name: Stop the service
       service:
         name: "{{ layout.service }}"
@@ -44,11 +46,12 @@
         stdin: "{% include 'k3s/killall.sh.j2' %}"
         removes: "{{ layout.bin_dir }}/k3s-killall.sh"
       when: distribution == 'k3s'
+    - name: Set the store aside
+      import_tasks: set-store-aside.yml
     - name: Move the data to a backup directory
       command:
-        argv: [mv, "{{ item }}", "{{ item }}-removed-{{ run.stamp }}"]
-        removes: "{{ item }}"
-      loop: ["{{ layout.data_dir }}/server/db", "{{ layout.data_dir }}/agent"]
+        argv: [mv, "{{ layout.data_dir }}/agent", "{{ layout.data_dir }}/agent-removed-{{ run.stamp }}"]
+        removes: "{{ layout.data_dir }}/agent"
     # They describe the pods of the old node, and keep a kubelet with another policy from starting.
     - name: Remove the checkpoints of the kubelet
       file:

@@ -7,6 +7,7 @@
   hosts: servers:agents
   vars:
     guard: "{{ layout.unit_file }}.d/k3sup-mounts"
+    k3sup_datasets: "{{ k3sup_disks.stdout_lines | default([]) | select('match', 'zfs ') | map('regex_replace', '^zfs ', '') | list }}"
     k3sup_snapshots: "{{ (k3s_config | default(config) | default({}, true))['etcd-snapshot-dir'] | default('', true) if role == 'server' else '' }}"
   tasks:
     - name: Let the server end a drain that a power cut interrupts
@@ -16,10 +17,10 @@
         # User data cannot bring the program of the service.
         - k3sup_is_user_data is not defined
     - name: Record the disks of the node
-      when: ansible_facts.service_mgr == 'systemd' and not ansible_facts.lab_root and not k3s_adopted | default(false)
+      when: ansible_facts.service_mgr == 'systemd' and not ansible_facts.lab_root
       block:
         # This read spares most hosts the next task, which needs the lock and a request of its own.
-        - name: List the disks of /etc/fstab and of mount units
+        - name: List the disks of /etc/fstab, of mount units and of ZFS
           k3sup_query:
             argv:
               - sh
@@ -27,12 +28,17 @@
               - |
                 {% include 'mounts.sh.j2' %}
 
-                { cat /etc/fstab; echo; unit_entries true; } 2>/dev/null |
-                awk '{ sub(/\/+$/, "", $2) } $1 !~ /^#/ && $2 ~ /^\/./ && $2 !~ /^\/(boot|efi|dev|proc|run|sys|tmp|usr)(\/|$)/ && $3 != "tmpfs" { print $2 }'
+                { cat /etc/fstab; echo; unit_entries true; echo MOUNTED; cat /proc/self/mounts; sed -n 's/^# zfs .*/& zfs/p' "$1" | cut -c 3-; } 2>/dev/null |
+                awk '{ sub(/\/+$/, "", $2) } $0 == "MOUNTED" { mounted = 1 }
+                    $1 ~ /^#/ || $2 !~ /^\/./ || $2 ~ /^\/(boot|efi|dev|proc|run|sys|tmp|usr)(\/|$)/ || $3 == "tmpfs" { next }
+                    !mounted { declared[$2]; print $2 }
+                    mounted && $3 == "zfs" && !($2 in declared) && $2 !~ /\/(kubelet|containerd|docker|\.zfs)\// { print "zfs " $2 }'
+              - sh
+              - "{{ guard }}.sh"
           register: k3sup_disks
         - name: Find the mounts that the node and its pods use
           command:
-            argv: [sh, -s, "{{ guard }}.sh", "{{ k3sup_disks.stdout_lines | join(' ') }}"]
+            argv: [sh, -s, "{{ guard }}.sh", "{{ k3sup_disks.stdout_lines | map('regex_replace', '^zfs ', '') | join(' ') }}"]
             stdin: "{% include 'find-mounts.sh.j2' %}"
             expand_argument_vars: false
           register: k3sup_mounts

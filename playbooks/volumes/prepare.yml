@@ -18,4 +18,4 @@
       import_tasks: volumes/inspect.yml
       vars:
         inspection_flags: [--new-cluster]
-      when: k3sup_creates_cluster is defined
+      when: k3sup_creates_cluster is defined and not run.allows_empty_cluster

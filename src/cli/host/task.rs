@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_node::node::kubernetes::stop_requests;
 use k3sup_rs_ops::snapshot::s3_probe::S3Probe;
 use k3sup_rs_volumes::{Config, Request, Restoration};
 use serde::de::DeserializeOwned;
@@ -25,12 +26,17 @@ pub(in crate::cli) enum Command {
     },
     /// Print the warnings about the repository of the configuration on standard input
     InspectRepository {
-        /// Mention the backups that a new cluster will not use
+        /// Refuse if it has backups that a new cluster will not use
         #[arg(long)]
         new_cluster: bool,
     },
     /// Cordon all nodes, and end the pods of applications
     StopApplications(Applications),
+    /// Record the stop signals and hooks of the containers
+    RecordStopRequests {
+        /// The socket of the container runtime
+        socket: PathBuf,
+    },
     /// Lift those cordons, and wait for the applications
     ResumeApplications(Applications),
     /// The same at the start of a server, which also ends the drains that a power cut has interrupted
@@ -71,6 +77,9 @@ pub(in crate::cli) async fn run(command: Command) -> Result<(), Failure> {
             warnings.iter().try_for_each(|it| output::line(&format!("warning: {it}")))
         }
         Command::StopApplications(applications) => applications.stop().await,
+        Command::RecordStopRequests { socket } => {
+            stop_requests::record(&socket).await.map_err(|error| failure(error.to_string()))
+        }
         Command::ResumeApplications(applications) => applications.resume().await,
         Command::ResumeUnattended(applications) => applications.resume_unattended().await,
         Command::CheckApi { url, certificate, key } => {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
@@ -41,6 +41,9 @@ struct ListItem {
     /// The ID of a container's sandbox. A sandbox has a message in this field.
     #[prost(bytes = "vec", tag = "2")]
     sandbox: Vec<u8>,
+    /// A container's image. A sandbox has labels in this field.
+    #[prost(bytes = "vec", tag = "5")]
+    image: Vec<u8>,
     #[prost(map = "string, string", tag = "9")]
     annotations: HashMap<String, String>,
 }
@@ -70,6 +73,47 @@ struct SandboxFilter {
     labels: HashMap<String, String>,
 }
 
+/// An `ImageStatusRequest`.
+#[derive(Message)]
+struct ImageRequest {
+    /// An `ImageSpec`, whose first field is the image.
+    #[prost(message, required, tag = "1")]
+    image: String,
+    #[prost(bool, tag = "2")]
+    verbose: bool,
+}
+
+/// The verbose part of an `ImageStatusResponse`.
+#[derive(Message)]
+struct ImageResponse {
+    #[prost(map = "string, string", tag = "2")]
+    info: HashMap<String, String>,
+}
+
+/// A container, with what its image and its pod say about it.
+pub(super) struct Container {
+    pub(super) id: String,
+    /// containerd's description of the image, as JSON.
+    pub(super) image: Option<String>,
+    pub(super) annotations: HashMap<String, String>,
+}
+
+/// Returns all containers.
+pub(super) async fn containers(socket: &Path) -> io::Result<Vec<Container>> {
+    let describe = async |ListItem { id, image, annotations, .. }| {
+        let request =
+            ImageRequest { image: String::from_utf8_lossy(&image).into_owned(), verbose: true };
+        let method = "ImageService/ImageStatus";
+        let response = call(socket, method, &request.encode_to_vec(), CALL_TIMEOUT).await?;
+        Ok(Container {
+            id,
+            image: ImageResponse::decode(response)?.info.remove("info"),
+            annotations,
+        })
+    };
+    try_join_all(list(socket, "ListContainers", &[]).await?.into_iter().map(describe)).await
+}
+
 impl ListItem {
     /// Returns the pod's grace period, which the kubelet records on each container.
     fn grace_seconds(&self) -> u64 {
@@ -80,7 +124,7 @@ impl ListItem {
 
 /// Checks that the runtime has loaded its state and responds.
 pub(super) async fn check(socket: &Path) -> io::Result<()> {
-    call(socket, "Version", &[], CHECK_TIMEOUT).await.map(drop)
+    call(socket, "RuntimeService/Version", &[], CHECK_TIMEOUT).await.map(drop)
 }
 
 /// Stops the sandboxes with these `ids`, and first their containers, each with its own stop signal and grace period.
@@ -115,25 +159,27 @@ pub(super) async fn stop_sandbox(socket: &Path, id: &str) {
 }
 
 async fn list(socket: &Path, method: &str, request: &[u8]) -> io::Result<Vec<ListItem>> {
-    Ok(ListResponse::decode(call(socket, method, request, CALL_TIMEOUT).await?)?.items)
+    Ok(ListResponse::decode(
+        call(socket, &format!("RuntimeService/{method}"), request, CALL_TIMEOUT).await?,
+    )?
+    .items)
 }
 
 async fn stop(socket: &Path, method: &str, id: &str, seconds: u64) {
     let request = StopRequest { id: id.to_owned(), timeout: seconds }.encode_to_vec();
     let timeout = CALL_TIMEOUT + Duration::from_secs(seconds);
-    if let Err(error) = call(socket, method, &request, timeout).await {
+    if let Err(error) = call(socket, &format!("RuntimeService/{method}"), &request, timeout).await {
         tracing::warn!("containerd: cannot stop {id}: {error}");
     }
 }
 
 async fn call(socket: &Path, method: &str, message: &[u8], timeout: Duration) -> io::Result<Bytes> {
     let size = u32::try_from(message.len()).map_err(io::Error::other)?.to_be_bytes();
-    let request =
-        http::Request::post(format!("http://localhost/runtime.v1.RuntimeService/{method}"))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers")
-            .body(Full::new(Bytes::from([&[0], size.as_slice(), message].concat())))
-            .map_err(io::Error::other)?;
+    let request = http::Request::post(format!("http://localhost/runtime.v1.{method}"))
+        .header("content-type", "application/grpc")
+        .header("te", "trailers")
+        .body(Full::new(Bytes::from([&[0], size.as_slice(), message].concat())))
+        .map_err(io::Error::other)?;
     let exchange = async {
         let stream = TokioIo::new(tokio::net::UnixStream::connect(socket).await?);
         let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream);

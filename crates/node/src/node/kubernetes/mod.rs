@@ -33,6 +33,7 @@ mod process;
 mod registry_hosts;
 mod resolver;
 mod routes;
+pub mod stop_requests;
 mod worker;
 
 use std::sync::Arc;
