@@ -91,7 +91,8 @@ fn an_interrupted_copy_is_completed(lab: &Lab, restore: &str) {
     assert_eq!(lab.kubectl(unfinished), "");
     let replicas = "-n copy get deploy -o jsonpath={.items[0].spec.replicas}";
     assert_eq!(lab.kubectl(replicas), "0");
-    lab.exits(0, &format!("{copy} --live --overwrite --only deployments"));
+    assert_eq!(lab.kubectl("-n copy get widgets -o name"), "");
+    lab.exits(0, &format!("{copy} --live --overwrite --only deployments,widgets,secrets"));
     assert_ne!(lab.kubectl(replicas), "0");
     let owner = &lab.get("-n copy secret generated")["metadata"]["ownerReferences"][0];
     assert_eq!(owner["uid"], lab.get("-n copy widget big")["metadata"]["uid"]);
@@ -119,7 +120,7 @@ fn obstacles_are_reported_before_any_change(lab: &Lab, restore: &str) {
     wait_for("widgets to be gone", || {
         (!lab.kubectl("get --raw /apis").contains("example.com")).then_some(())
     });
-    let third = format!("{restore} --into third --only secrets,widgets");
+    let third = format!("{restore} --into third --live --only secrets,widgets");
     assert_has(
         &lab.exits(6, &third),
         &["CustomResourceDefinition widgets.example.com", "nothing was changed"],

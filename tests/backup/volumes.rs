@@ -580,3 +580,27 @@ fn an_append_only_repository_gets_complete_backups() {
     assert_eq!(failure, "");
     assert!(listed[0]["is_complete"] == true && listed[1].is_null(), "{listed}");
 }
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn a_file_of_the_inventory_is_not_the_data_of_a_volume() {
+    let mut node = Node::new();
+    node.fixture["config.json"]["inventory_files"] =
+        json!([node.home.path().join("my disk/data/.keep")]);
+    node.sh(r#"find "$V" -mindepth 1 -delete; touch "$V/.keep""#);
+    for _ in 0..2 {
+        assert_eq!(node.back_up(false), "");
+    }
+    node.restore(false, "\"kept\"");
+    node.sh(r#"echo 1 >"$V/orders""#);
+    assert_eq!(node.back_up(false), "");
+    node.restore(false, r#"{"volume":2,"backup":2}"#);
+
+    node.sh(r#"rm "$V/orders""#);
+    assert!(node.back_up(false).contains("has become empty"));
+    node.restore(false, RESTORED);
+    assert_eq!(node.sh(r#"cat "$V/orders""#), "1\n");
+
+    node.sh("rm restic");
+    node.restore(false, r#""comparison":{"unknown""#);
+}

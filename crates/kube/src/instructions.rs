@@ -142,12 +142,18 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
     Ok(ApiAnswer::Done)
 }
 
+/// The controller manager removes this taint a moment after the node has become Ready.
+const NOT_READY_TAINT: &str = "node.kubernetes.io/not-ready";
+
 async fn check_ready(client: &Client, names: &[String]) -> Result<(), String> {
     let nodes: Vec<Node> = client.list("/api/v1/nodes").await.map_err(|error| error.to_string())?;
     for name in names {
         let node = nodes.iter().find(|node| node.metadata.name == *name);
         if let Some(problem) = node.map_or(Some("it has not registered"), Node::problem) {
             return Err(format!("{name} is not Ready: {problem}"));
+        }
+        if node.is_some_and(|it| it.spec.taints.iter().any(|taint| taint.key == NOT_READY_TAINT)) {
+            return Err(format!("{name} still has the taint {NOT_READY_TAINT}"));
         }
     }
     Ok(())

@@ -12,6 +12,7 @@ mod controller_probe;
 pub mod credentials;
 pub mod discovery;
 mod dns_probe;
+pub mod former_addresses;
 mod health;
 mod instructions;
 pub mod json;

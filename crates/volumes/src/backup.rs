@@ -143,7 +143,7 @@ impl Job<'_> {
         let older = self.older.as_ref()?;
         state.last = BackupChoice::Newest.select(older, &config.cluster, volume).cloned();
         let directory = Directory::resolve(config, &volume.path)?;
-        state.was_empty |= !directory.has_files()?;
+        state.was_empty |= !directory.has_data()?;
         self.check(volume, &directory, state.last.as_ref())?;
         config.report_progress(&format!("{}: starting", volume.claim));
         let expects_dump =
@@ -204,7 +204,7 @@ impl Job<'_> {
             Some(last) if last.writer == self.writer && last.mount != directory.mount_tag() => {
                 format!("was on the mount {}, and is now on {}", last.mount, directory.mount_tag())
             }
-            Some(last) if last.files > 0 && !directory.has_files()? => {
+            Some(last) if directory.has_data_in(last) && !directory.has_data()? => {
                 "has become empty".to_owned()
             }
             _ => return Ok(()),

@@ -158,6 +158,7 @@ impl Settings {
                 .collect(),
             directory,
             reserve_percent,
+            inventory_files: Vec::new(),
         }
     }
 }
@@ -188,6 +189,9 @@ pub struct Config {
     pub(crate) directory: PathBuf,
     /// The part of the node's own file system that a restore leaves free.
     pub(crate) reserve_percent: u64,
+    /// The files that the inventory writes. In a volume, they are not the application's data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inventory_files: Vec<PathBuf>,
 }
 
 impl Config {

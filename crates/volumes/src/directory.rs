@@ -9,7 +9,7 @@ use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::fs::local_mounts::{self, MOUNT_TABLE, read_table, without_links};
 use k3sup_rs_core::fs::{create_private_dir, fstab, parent, remove_dir_all, sync_dir};
 
-use crate::{Config, Result, at, attributes};
+use crate::{Backup, Config, Result, at, attributes};
 
 /// The start of the names that a restore creates. They are inside a volume that is a mount point.
 pub(crate) const OWN_PREFIX: &str = ".k3sup-";
@@ -24,6 +24,8 @@ pub(crate) struct Directory {
     pub(crate) mount_point: PathBuf,
     /// A directory on the same file system, in which a restore collects the files.
     pub(crate) staging: PathBuf,
+    /// The files in it that the inventory writes.
+    pub(crate) placeholders: Vec<PathBuf>,
 }
 
 impl Directory {
@@ -58,7 +60,9 @@ impl Directory {
         ));
         let home = if is_boundary { &resolved } else { parent(first_missing(&resolved)) };
         let staging = home.join(format!("{OWN_PREFIX}restore-{digest:.16}"));
-        Ok(Self { path: resolved, mount_point, staging })
+        let written = config.inventory_files.iter().filter_map(|it| without_links(it).ok());
+        let placeholders = written.filter(|it| it.starts_with(&resolved)).collect();
+        Ok(Self { path: resolved, mount_point, staging, placeholders })
     }
 
     /// Returns the mount point in the form of [`crate::Backup::mount`].
@@ -97,14 +101,32 @@ impl Directory {
 
     /// Returns whether it holds anything but empty directories, which the kubelet creates for `subPath`.
     pub(crate) fn has_files(&self) -> Result<bool> {
-        let mut pending = entries(&self.path).map_err(at(&self.path))?;
-        while let Some(path) = pending.pop() {
-            if !path.symlink_metadata().is_ok_and(|it| it.is_dir()) {
-                return Ok(true);
+        Ok(self.count_files(&[], 1)? > 0)
+    }
+
+    /// Returns whether it holds a file of the application.
+    pub(crate) fn has_data(&self) -> Result<bool> {
+        Ok(self.count_files(&self.placeholders, 1)? > 0)
+    }
+
+    /// Returns whether `backup` holds a file of the application.
+    pub(crate) fn has_data_in(&self, backup: &Backup) -> bool {
+        backup.files > self.placeholders.len() as u64
+    }
+
+    /// Counts the files other than `ignored`, and stops at `limit`.
+    pub(crate) fn count_files(&self, ignored: &[PathBuf], limit: u64) -> Result<u64> {
+        let (mut pending, mut count) = (entries(&self.path).map_err(at(&self.path))?, 0);
+        while count < limit
+            && let Some(path) = pending.pop()
+        {
+            if path.symlink_metadata().is_ok_and(|it| it.is_dir()) {
+                pending.extend(entries(&path).map_err(at(&path))?);
+            } else if !ignored.contains(&path) {
+                count += 1;
             }
-            pending.extend(entries(&path).map_err(at(&path))?);
         }
-        Ok(false)
+        Ok(count)
     }
 
     /// Returns whether an interrupted restore has left a part of the files.

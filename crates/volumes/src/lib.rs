@@ -29,7 +29,7 @@ pub use control_node::{HostFile, RepositoryReader};
 pub use history::{Backup, BackupChoice};
 pub use repository::{inspect, open};
 pub use request::Request;
-pub use restore::{Restoration, RestoreOptions, RestoreResult};
+pub use restore::{Comparison, Restoration, RestoreOptions, RestoreResult};
 pub use service::serve;
 pub use state::{NodeState, VolumeState};
 pub use storage::{Server, Storage};

@@ -57,13 +57,13 @@ pub async fn inspect(config: &Config, is_new_cluster: bool) -> Result<Vec<String
         let listing =
             tokio::time::timeout(HINT_TIMEOUT, list(&Restic { config, lock: None })).await;
         let mut backups = listing.into_iter().flatten().flatten().flatten();
-        let warning = backups.rfind(|it| it.cluster == *cluster).map(|newest| {
-            format!(
-                "the repository of {node} has backups of cluster {cluster}, such as {newest} for {}, but this run creates an EMPTY cluster; to bring the old one back, restore one of its snapshots by name (`k3sup-rs snapshot ls` lists them), because `latest` may select a snapshot of the new cluster",
+        // The new cluster's backups would make them expire.
+        return backups.rfind(|it| it.cluster == *cluster).map_or(Ok(Vec::new()), |newest| {
+            Err(format!(
+                "the repository of {node} has backups of cluster {cluster}, such as {newest} for {}, but `up` can only create an EMPTY cluster; to bring the old one back, run `k3sup-rs restore` with one of its snapshots. To start without the data, set another `volume_backup.repository`, or add --allow-empty-cluster",
                 newest.claim
-            )
+            ))
         });
-        return Ok(Vec::from_iter(warning));
     }
     let Some(path) = local_path(config.location()).filter(|_| !config.is_off_site) else {
         return Ok(Vec::new());

@@ -51,6 +51,39 @@ pub struct Restoration {
     snapshot_unix_s: Option<u64>,
     /// The ID of the newest backup of a volume that has only incomplete ones.
     incomplete: Option<String>,
+    /// How the files of a volume that keeps them compare with its newest backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<Comparison>,
+}
+
+/// The most files that are counted in a volume.
+const COUNTED_FILES_MAX: u64 = 10_000;
+
+/// The files that a volume keeps, beside those of its newest backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Comparison {
+    /// The numbers of files.
+    Files {
+        /// In the volume.
+        volume: u64,
+        /// In the backup.
+        backup: u64,
+    },
+    /// The backups cannot be listed, for this reason.
+    Unknown(String),
+}
+
+impl std::fmt::Display for Comparison {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Files { volume, backup } => {
+                let bound = if *volume == COUNTED_FILES_MAX { "at least " } else { "" };
+                write!(f, "files: {bound}{volume} in the volume, {backup} in its newest backup")
+            }
+            Self::Unknown(reason) => write!(f, "its backups cannot be listed: {reason}"),
+        }
+    }
 }
 
 /// The outcome of a restore for one volume.
@@ -80,7 +113,8 @@ impl RestoreResult {
 
 impl std::fmt::Display for Restoration {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { claim, node, path, result, previous, snapshot_unix_s, incomplete } = self;
+        let Self { claim, node, path, result, previous, snapshot_unix_s, incomplete, comparison } =
+            self;
         write!(f, "volume {claim} ({node}:{path}) ")?;
         match result {
             RestoreResult::Restored(backup) => {
@@ -100,7 +134,10 @@ impl std::fmt::Display for Restoration {
                     write!(f, "; they were saved from {}", backup.path)?;
                 }
             }
-            RestoreResult::Kept => write!(f, "keeps its current files")?,
+            RestoreResult::Kept => {
+                write!(f, "keeps its current files")?;
+                comparison.iter().try_for_each(|it| write!(f, " ({it})"))?;
+            }
             RestoreResult::Outdated(newer) => write!(
                 f,
                 "keeps files that may be OUTDATED: another host has saved the backup {newer}; to use that, run `k3sup-rs volume restore {claim} --backup {} --overwrite`",
@@ -173,6 +210,9 @@ pub(crate) async fn run(
             let own =
                 listed.filter(|it| matches!(result, RestoreResult::NoBackup) && it.is_of(volume));
             restorations.push(Restoration {
+                comparison: matches!(result, RestoreResult::Kept)
+                    .then(|| job.compare(volume))
+                    .flatten(),
                 incomplete: own.filter(|it| !it.is_complete).map(|it| it.id.clone()).next_back(),
                 claim,
                 node: config.node.clone(),
@@ -235,9 +275,16 @@ impl Job<'_> {
         if self.options.skipped.contains(&volume.claim) {
             return Ok((RestoreResult::Skipped, None));
         }
-        let Some(backup) = self.select(volume).await? else {
-            return Ok((RestoreResult::NoBackup, None));
-        };
+        let backup = self.select(volume).await?;
+        let adds_nothing = !backup.as_ref().is_some_and(|it| directory.has_data_in(it));
+        if adds_nothing
+            && !self.options.overwrite
+            && !directory.is_half_restored()
+            && directory.has_files()?
+        {
+            return Ok((RestoreResult::Kept, None));
+        }
+        let Some(backup) = backup else { return Ok((RestoreResult::NoBackup, None)) };
         self.check_mount(&directory, &backup)?;
         self.check_users(volume, &directory).await?;
         let mut previous = None;
@@ -251,7 +298,18 @@ impl Job<'_> {
     }
 
     fn keeps(&self, directory: &Directory) -> Result<bool> {
-        Ok(!self.options.overwrite && !directory.is_half_restored() && directory.has_files()?)
+        Ok(!self.options.overwrite && !directory.is_half_restored() && directory.has_data()?)
+    }
+
+    fn compare(&self, volume: &Volume) -> Option<Comparison> {
+        let directory = Directory::resolve(self.restic.config, &volume.path).ok()?;
+        match self.listing.as_ref().filter(|_| !volume.is_excluded)? {
+            Err(reason) => Some(Comparison::Unknown(reason.clone())),
+            Ok(all) => Some(Comparison::Files {
+                backup: all.iter().flatten().rfind(|it| it.is_complete && it.is_of(volume))?.files,
+                volume: directory.count_files(&[], COUNTED_FILES_MAX).ok()?,
+            }),
+        }
     }
 
     async fn backups(&mut self) -> Result<Option<Vec<Backup>>> {
@@ -378,7 +436,7 @@ impl Job<'_> {
         let inner = self.better_inner_backups(directory, backup).await?;
         let download = Download::new(&self.restic, directory, backup, self.options.force).await;
         let previous = if let Some(mount) = directory.inner_mounts().first() {
-            if directory.has_files()? && !directory.is_half_restored() {
+            if directory.has_data()? && !directory.is_half_restored() {
                 return Err(format!(
                     "its files cannot be moved aside, because {} is mounted inside it; move them out of both file systems yourself",
                     mount.display()

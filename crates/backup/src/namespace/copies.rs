@@ -92,7 +92,13 @@ pub(super) fn reason_to_leave_out(
         || json::items(object, "/metadata/ownerReferences").iter().any(is_installer)
         || RECORD_LABELS.iter().any(|it| json::entry(object, "/metadata/labels", it).is_some())
         || json::entry(object, "/metadata/annotations", "crossplane.io/external-name").is_some();
-    manages_original.then_some("a copy would manage the same resources as the original")
+    if manages_original {
+        return Some("a copy would manage the same resources as the original");
+    }
+    let group = ObjectName::of(object).group().to_owned();
+    let is_custom = group.contains('.') && !group.ends_with(".k8s.io") && kind != "Rollout";
+    (!scope.live && is_custom)
+        .then_some("an operator could start it with the original's configuration")
 }
 
 /// Detaches a copy from the original's installer, and notes what it still shares with the original.

@@ -241,7 +241,9 @@ fn a_copy_has_no_installers_and_names_what_it_shares() {
     ];
     let live = cluster(&stored, &[]);
     assert!(planned(&stored, &live, &scope()).unwrap().left_out.is_empty());
-    let plan = planned(&stored, &live, &copy()).unwrap();
+    let inert = planned(&stored, &live, &copy()).unwrap();
+    assert_eq!(steps(&inert), ["Create Secret copy/settings"]);
+    let plan = planned(&stored, &live, &Scope { live: true, ..copy() }).unwrap();
     assert_eq!(steps(&plan), ["Create Secret copy/settings", "Create Sync.example.com copy/all"]);
     assert_eq!(plan.steps[1].body["metadata"]["labels"], json!({ "app": "web" }));
     assert_eq!(plan.steps[1].notes, ["still names the original namespace in data.database"]);

@@ -95,10 +95,9 @@ pub struct StopReport {
 /// Warns if `pod`, which is not deleted for this `reason`, has a hook that only a deletion runs.
 fn skipped_hook(pod: &Pod, reason: &str) -> Option<String> {
     let name = pod.metadata.qualified_name();
-    let has_hook = pod.spec.containers.iter().any(|it| it.lifecycle.pre_stop.is_some());
-    has_hook.then(|| {
-        format!("the pod {name} gets SIGTERM without its `preStop` hook, because {reason}")
-    })
+    let has_hook = pod.spec.containers.iter().any(|it| it.lifecycle.pre_stop.http_get.is_some());
+    has_hook
+        .then(|| format!("the pod {name} stops without its `preStop` request, because {reason}"))
 }
 
 /// Warns if `pod` may be parted from its files, because Kubernetes replaces the pods of a node that stays off.

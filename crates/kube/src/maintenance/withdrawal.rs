@@ -37,7 +37,7 @@ fn path(pod: &Pod) -> String {
     format!("/api/v1/namespaces/{namespace}/pods/{name}/status")
 }
 
-fn set_unready(pod: &mut Json) {
+pub(crate) fn set_unready(pod: &mut Json) {
     let conditions = pod.pointer_mut("/status/conditions").and_then(Json::as_array_mut);
     for condition in conditions.into_iter().flatten().filter_map(Json::as_object_mut) {
         if condition.get("type").is_some_and(|it| it == "Ready") {

@@ -273,7 +273,13 @@ pub(crate) struct Container {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Lifecycle {
-    pub(crate) pre_stop: Option<Unread>,
+    pub(crate) pre_stop: Hook,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Hook {
+    pub(crate) http_get: Option<Unread>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

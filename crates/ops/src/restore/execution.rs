@@ -16,6 +16,7 @@ use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::reach::fleet;
 use k3sup_rs_runner::{RunSummary, inspect};
 
+use super::endpoints::ValidEndpoints;
 use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
@@ -52,6 +53,8 @@ pub(crate) struct Execution<'a> {
     pub(crate) fence: Fence,
     /// The token that the cluster has after the restore.
     pub(crate) token: Token,
+    /// The cluster's token before the restore, if a rotation is to bring it back.
+    pub(super) displaced: Option<Token>,
     /// The hosts whose nodes need their inventory names, because they have these in the snapshot.
     pub(crate) kept_names: Vec<String>,
 }
@@ -93,7 +96,11 @@ impl Execution<'_> {
             let result = old_cluster::save(servers, self.intent, states, safety_snapshot).await;
             result.map_err(|failure| failure.hint("nothing was stopped"))?;
         }
-        let result = self.run_and_finalize(servers, journal).await;
+        let mut endpoints = None;
+        if snapshot.is_some() && crate::kubernetes::is_enabled(&job.inventory) {
+            endpoints = Some(ValidEndpoints::read(job, servers.find_serving().is_some()).await);
+        }
+        let result = self.run_and_finalize(servers, journal, endpoints.as_ref()).await;
         leftovers.iter().try_for_each(|it| job.report_notice("volume", it))?;
         result
     }
@@ -210,14 +217,16 @@ impl Execution<'_> {
         &self,
         servers: &mut RestoreServers<'_>,
         journal: &mut StepJournal,
+        endpoints: Option<&ValidEndpoints<'_>>,
     ) -> Result<(), Failure> {
-        self.run(servers, journal, |step| matches!(step, RestoreStep::Finish(_))).await?;
+        self.run(servers, journal, endpoints, |step| matches!(step, RestoreStep::Finish(_)))
+            .await?;
         match finalize::run(self.job, self.intent, servers, journal).await {
             Err(failure) if failure.code == ExitCode::Interrupted => {
                 Err(self.with_recovery_hints(failure))
             }
             // The commands that repair such a failure refuse a fenced cluster.
-            finalized => self.run(servers, journal, |_| false).await.and(finalized),
+            finalized => self.run(servers, journal, None, |_| false).await.and(finalized),
         }
     }
 
@@ -226,6 +235,7 @@ impl Execution<'_> {
         &self,
         servers: &mut RestoreServers<'_>,
         journal: &mut StepJournal,
+        endpoints: Option<&ValidEndpoints<'_>>,
         stops_at: fn(&RestoreStep) -> bool,
     ) -> Result<(), Failure> {
         let mut executed: Vec<RestoreStep> = Vec::new();
@@ -251,7 +261,13 @@ impl Execution<'_> {
             batch.iter().try_for_each(|step| {
                 self.job.report(&RestoreEvent::Step { intent: self.intent, step })
             })?;
-            let outcome = self.execute_batch(servers, &states, batch).await;
+            let outcome = Box::pin(self.execute_batch(servers, &states, batch));
+            let outcome = match (endpoints, step) {
+                (Some(endpoints), RestoreStep::Start(_) | RestoreStep::Join) => {
+                    endpoints.enforce_during(outcome).await
+                }
+                _ => outcome.await,
+            };
             let recorded = batch
                 .iter()
                 .zip(outcome)

@@ -4,8 +4,6 @@
 //! is a marker file on a server that, while closed, keeps its node from starting with old data. It
 //! also records the restore, so that a later run can resume it.
 
-use std::sync::OnceLock;
-
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::fence::{Fence, FenceOperation, FenceStage, backup_dir_name, restore_stamp};
 use k3sup_rs_cluster::k3s::token::short_hash;
@@ -27,6 +25,7 @@ use crate::distribution::{self, Distribution};
 use crate::operation::{Expectation, Operation, OperationRequest, OperationSpec};
 use crate::snapshot::{SnapshotSettings, settings};
 use crate::step_journal::StepJournal;
+use crate::token::TokenStore;
 
 /// The validated inputs of one restore, rollback or recovery.
 pub(crate) struct RestoreJob<'a> {
@@ -37,8 +36,6 @@ pub(crate) struct RestoreJob<'a> {
     pub(crate) inventory: Inventory,
     pub(super) distribution: &'static dyn Distribution,
     pub(super) snapshots: SnapshotSettings,
-    /// The cluster's token, if the restore has replaced it with the snapshot's.
-    displaced_token: &'a OnceLock<Token>,
 }
 
 impl RestoreJob<'_> {
@@ -69,7 +66,8 @@ impl RestoreJob<'_> {
         // A restore applies no manifests.
         let mut fenced = context.with_options(|options| options.past_fence = true);
         fenced.left_out = leave_out.to_vec();
-        let displaced_token = &OnceLock::new();
+        let (tokens, is_configured) =
+            (TokenStore::of(&inventory.cluster_name)?, inventory.token.is_some());
         let outcome = OperationRequest::new(&fenced, spec, &inventory)
             .run(async |operation| {
                 let context = operation.context;
@@ -80,13 +78,15 @@ impl RestoreJob<'_> {
                     inventory,
                     distribution,
                     snapshots,
-                    displaced_token,
                 };
                 command(&job).await
             })
             .await?;
-        if let Some(token) = displaced_token.get() {
-            Box::pin(token::reinstate(context, token, leave_out)).await?;
+        // A file has the token, so that the next run completes a restore that was killed here.
+        if let Some(token) =
+            tokens.displaced()?.filter(|_| !context.options.check && !is_configured)
+        {
+            Box::pin(token::reinstate(context, &token, leave_out)).await?;
         }
         Ok(outcome)
     }
@@ -144,12 +144,9 @@ impl RestoreJob<'_> {
             (_, None) => "restore --resume".to_owned(),
         };
         let mut journal = StepJournal::start(self.context, &command, &self.inventory)?;
-        let execution = Execution { job: self, intent, fence, token, kept_names };
+        let execution = Execution { job: self, intent, fence, token, displaced, kept_names };
         let result = execution.execute(&mut servers, &mut journal, states, snapshot).await;
         journal.end(result)?;
-        if let Some(token) = displaced {
-            self.displaced_token.get_or_init(|| token);
-        }
         if intent.operation == FenceOperation::Rollback {
             let is_empty = servers.observe(None).await?.iter().all(|host| host.disk.is_none());
             self.operation.expect(if is_empty {

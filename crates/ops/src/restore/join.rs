@@ -8,6 +8,7 @@ use super::execution::Execution;
 use super::servers::RestoreServers;
 use super::token;
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose};
+use crate::token::TokenStore;
 use crate::up;
 
 impl Execution<'_> {
@@ -23,6 +24,9 @@ impl Execution<'_> {
         let ca_hash = host.and_then(|host| host.disk.as_ref()?.ca_hash.as_deref());
         if let Some(warning) = token::make_current(&self.job.inventory, &self.token, ca_hash)? {
             self.job.report_notice("token", &warning)?;
+        }
+        if let Some(token) = &self.displaced {
+            TokenStore::of(&self.job.inventory.cluster_name)?.set_displaced(token)?;
         }
         let outcome = self.job.distribution.join_nodes(self, servers).await?;
         // The CAs may have changed.

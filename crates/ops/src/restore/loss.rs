@@ -15,10 +15,6 @@ use crate::snapshot::{SnapshotAccess, StoredSnapshot};
 /// The most kinds that a note names.
 const KINDS_MAX: usize = 8;
 
-/// The note on the endpoints of a snapshot. It needs no comparison, so that an urgent restore can have it too.
-pub(super) const FORMER_ADDRESSES: &str = "Services get the snapshot's pod addresses: if pods have \
-    been replaced or restarted since, requests fail until their nodes have rejoined";
-
 /// Returns notes on the differences between the cluster and `snapshot`, which is on the control node
 /// or on `server`. A cluster that needs a restore may be unreadable, so that is only a note too.
 pub(super) async fn describe(

@@ -10,6 +10,7 @@
 
 mod addresses;
 pub(crate) mod check;
+mod endpoints;
 pub(crate) mod execution;
 mod finalize;
 pub(crate) mod job;
@@ -90,13 +91,10 @@ async fn restore_snapshot(
     if let (Some(age), true) = (snapshot.age(), views().next().is_some()) {
         notes.push(format!("the restore reverts what was written in the last {age}"));
     }
-    if views().any(|view| view.leader_id.is_some()) {
-        if job.context.options.check || changes_release {
-            notes.extend(loss::describe(job, &snapshot, &intent.first).await);
-        }
-        if crate::kubernetes::is_enabled(&job.inventory) {
-            notes.push(loss::FORMER_ADDRESSES.to_owned());
-        }
+    if views().any(|view| view.leader_id.is_some())
+        && (job.context.options.check || changes_release)
+    {
+        notes.extend(loss::describe(job, &snapshot, &intent.first).await);
     }
     let question = format!(
         "Replace the state of cluster {} with this snapshot? Everything written after it \

@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use futures::future::OptionFuture;
 use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name, is_safety_snapshot};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
@@ -19,7 +20,8 @@ use crate::scratch::Scratch;
 use crate::snapshot::KeySource;
 use crate::snapshot::lineage::Lineage;
 use crate::snapshot::reader::describe_time;
-use crate::snapshot::selection::{Candidate, describe_request, is_match, select};
+use crate::snapshot::s3_folder::S3Folder;
+use crate::snapshot::selection::{Candidate, describe_request, is_match, require_latest, select};
 use crate::snapshot::stores::parse_s3_path;
 use crate::units;
 use crate::volume::placement::Placement;
@@ -103,7 +105,8 @@ pub(super) async fn choose(
             .await
             .map(|snapshot| (snapshot, first));
     }
-    let bucket = job.snapshots.s3.as_ref().map(Bucket::open).transpose();
+    let folder = S3Folder::of(&job.snapshots, servers.connected.iter().map(|it| &it.facts));
+    let bucket = OptionFuture::from(folder.as_ref().map(S3Folder::open)).await.transpose();
     let bucket = bucket.map_err(|error| bad_input(chain(&error)))?;
     match find_snapshot(job, servers, bucket.as_ref(), requested_name, preferred_server, lineage)
         .await?
@@ -313,19 +316,13 @@ async fn find_snapshot(
         return Err(Failure::new(ExitCode::BadInput, message).hint(advice).hint(UNTOUCHED));
     };
     let views: Vec<_> = candidates.iter().map(|it| it.0.clone()).filter(is_requested).collect();
-    if let Some(other) = lineage.alternative(newest, &views) {
-        let message = format!(
-            "S3 has snapshots of several clusters: the newest are {} of {}, and {} of {}",
+    if let Some(other) = lineage.alternative(newest, &views).filter(|_| requested_name == "latest")
+    {
+        let doubt = format!(
+            "S3 has snapshots of several clusters, such as a drill: the newest are {} of {}, and {} of {}",
             newest.name, newest.cluster_id, other.name, other.cluster_id
         );
-        if views.iter().any(|it| {
-            it.cluster_id == newest.cluster_id && it.created_unix_s < other.created_unix_s
-        }) {
-            return Err(bad_input(message)
-                .hint("both ran at the same time, so name the snapshot instead of `latest`"));
-        }
-        job.context
-            .warning(&format!("warning: {message}. If the first was a drill, name the second"));
+        require_latest(&newest.name, &[doubt])?;
     }
     Ok(location.clone())
 }

@@ -12,7 +12,7 @@ use crate::volume::forecast::{Forecast, Located, Prospect, Repository};
 use crate::volume::placement::{HostVolumes, Placement};
 use crate::volume::repositories;
 use crate::volume::restore::{
-    FileRestore, WITHOUT_FILES, choice_for, includes_files, warn_of_unknown_claims,
+    FileRestore, WITHOUT_FILES, choice_for, includes_files, refuse_unknown_claims,
 };
 use crate::{failures, kubernetes};
 
@@ -117,7 +117,7 @@ pub(super) async fn plan(
         }
         other => other.unwrap_or_default(),
     };
-    warn_of_unknown_claims(job.context, &job.inventory, &snapshot.volumes);
+    refuse_unknown_claims(&job.inventory, &snapshot.volumes)?;
     let (cluster, repositories) = (&job.inventory.cluster_name, list(job, snapshot).await);
     let Forecast { volumes, leftovers } =
         Forecast::new(cluster, &snapshot.volumes, &repositories, &choice(snapshot));

@@ -82,7 +82,7 @@ async fn run(operation: &Operation<'_>, request: &BackupRequest) -> Result<Volum
     if request.saves_snapshot
         && let Err(failure) = Box::pin(save_as_step(context, inventory)).await
     {
-        context.warning(&format!("warning: {}", failure.message));
+        list.problems.push(failure.message);
     }
     Ok(list)
 }

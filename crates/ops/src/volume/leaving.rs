@@ -9,7 +9,9 @@ use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_runner::volumes::restores_files;
-use k3sup_rs_volumes::{Backup, BackupChoice, NodeState, Request, RestoreResult, Volume};
+use k3sup_rs_volumes::{
+    Backup, BackupChoice, Comparison, NodeState, Request, Restoration, RestoreResult, Volume,
+};
 
 use super::node::{NodeSession, list_through_server};
 use super::placement::Placement;
@@ -121,17 +123,18 @@ pub(crate) async fn refuse_outdated_files(
     let placement = Placement::observe(inventory, &context.connector(inventory)?).await?;
     let mut files = FileRestore::of_missing(context, target, &placement, BackupChoice::Newest);
     files.hosts.retain(|it| it.host.name == name);
-    // A new host has no restic yet, and no such files.
-    let plan = files.on_all_hosts(true).await.unwrap_or_default();
-    let outdated: Vec<_> = plan
-        .iter()
-        .filter(|it| matches!(it.result, RestoreResult::Outdated(_)))
-        .map(|it| it.path.as_str())
-        .collect();
+    files.skip_missing();
+    let plan = files.on_all_hosts(true).await?;
+    let may_be_outdated = |it: &&Restoration| {
+        matches!(it.result, RestoreResult::Outdated(_))
+            || matches!(it.comparison, Some(Comparison::Unknown(_)))
+    };
+    let outdated: Vec<_> = plan.iter().filter(may_be_outdated).map(|it| it.path.as_str()).collect();
     if outdated.is_empty() {
         return Ok(());
     }
-    let message = format!("the new host has outdated files of volumes: {}", outdated.join(", "));
+    let message =
+        format!("the new host has files of volumes that may be outdated: {}", outdated.join(", "));
     Err(Refusal::new(message, Remedy::manual("move these directories aside").then_again())
         .or(Remedy::again_with("-e volume_restore=false").to("use them"))
         .unchanged("no node was changed")

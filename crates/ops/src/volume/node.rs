@@ -60,8 +60,9 @@ impl<'a> NodeSession<'a> {
         )
         .layout;
         let root = facts.lab_root.as_deref().unwrap_or_default();
-        let config =
+        let mut config =
             settings.config(&inventory.cluster_name, node, inventory.distribution, &layout, root);
+        config.inventory_files = volumes::destinations(&engine, &host.vars, root);
         if role == Role::Agent {
             volumes::check_agent_keys(&engine, &config, inventory.servers().map(|it| &it.vars))?;
         }

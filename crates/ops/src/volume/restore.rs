@@ -67,9 +67,12 @@ async fn restore_claim(
     if !plan.iter().any(is_restored) {
         return Err(if plan.iter().any(|it| it.result.has_files()) {
             let remedy = Remedy::again_with("--overwrite").which("moves them aside");
-            Refusal::new(format!("the volume of {claim} has files"), remedy)
-                .nothing_changed()
-                .into()
+            let comparisons = plan.iter().filter_map(|it| it.comparison.as_ref());
+            let message = comparisons
+                .fold(format!("the volume of {claim} has files"), |text, it| {
+                    format!("{text} ({it})")
+                });
+            Refusal::new(message, remedy).nothing_changed().into()
         } else {
             Failure::new(ExitCode::BadInput, format!("the node of {claim} has no such backup"))
                 .hint(format!("`k3sup-rs volume ls {claim}` lists its backups; --from names another node's repository"))
@@ -94,16 +97,17 @@ pub(crate) fn includes_files(inventory: &Inventory) -> bool {
         && placement::hosts(inventory).any(|it| restores_files(&Engine::new(), &it.vars))
 }
 
-/// Warns of the names in `volume_restore_except` that `placement` does not have.
-pub(crate) fn warn_of_unknown_claims(
-    context: &Context,
+/// Refuses the names in `volume_restore_except` that `placement` does not have.
+pub(crate) fn refuse_unknown_claims(
     inventory: &Inventory,
     placement: &Placement,
-) {
+) -> Result<(), Failure> {
     let hosts = placement::hosts(inventory).map(|it| &it.vars);
-    for warning in unknown_skipped_claims(&Engine::new(), hosts, &placement.volumes) {
-        context.warning(&format!("warning: {warning}"));
+    let unknown = unknown_skipped_claims(&Engine::new(), hosts, &placement.volumes);
+    if unknown.is_empty() {
+        return Ok(());
     }
+    Err(Failure::new(ExitCode::BadInput, unknown.join("\n")).hint("correct or remove that name"))
 }
 
 /// Returns the backups that go with the snapshot that was `requested`. `latest` loses the least with the newest.
@@ -142,6 +146,12 @@ impl<'a> FileRestore<'a> {
         Self { hosts, ..Self::new(context, inventory, choice) }
     }
 
+    /// Leaves the volumes without files alone, which needs neither restic nor a repository.
+    pub(crate) fn skip_missing(&mut self) {
+        let volumes = self.hosts.iter().flat_map(|it| &it.volumes);
+        self.options.skipped = volumes.map(|it| it.claim.clone()).collect();
+    }
+
     /// Fails if any host does.
     pub(crate) async fn on_all_hosts(&self, check: bool) -> Result<Vec<Restoration>, Failure> {
         Ok(self.on_each_host(check).await.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
@@ -166,7 +176,7 @@ impl<'a> FileRestore<'a> {
         options.check = check;
         // `volume restore` names its claim.
         if !matches!(options.choice, BackupChoice::NewestByName | BackupChoice::Id(_)) {
-            options.skipped = skipped_claims(&Engine::new(), &host.host.vars);
+            options.skipped.extend(skipped_claims(&Engine::new(), &host.host.vars));
         }
         let request = Request::Restore(host.volumes.clone(), options);
         if check {

@@ -183,6 +183,12 @@ pub fn writes_file(engine: &Engine, vars: &Vars, path: &str) -> Option<bool> {
     Some(entries(engine, vars).ok()?.iter().any(|file| file.dest == path))
 }
 
+/// Returns the paths that `files` writes below `root`, as far as they are known without a host's facts.
+pub fn destinations(engine: &Engine, vars: &Vars, root: &str) -> Vec<PathBuf> {
+    let files = entries(engine, vars).unwrap_or_default();
+    files.iter().map(|file| format!("{root}{}", file.dest.trim_prefix(root)).into()).collect()
+}
+
 /// Returns the entries of `files` without reading their sources. Each `dest` has its file's name.
 fn entries(engine: &Engine, vars: &Vars) -> Result<Vec<File>, String> {
     if belongs_to_a_playbook(vars) {

@@ -20,7 +20,7 @@ use super::programs::{given_program, go_architecture};
 use crate::Run;
 use crate::transaction::{self, api};
 use crate::waiter::Waiter;
-pub use crate::workloads::files::{files_for_restic, writes_file};
+pub use crate::workloads::files::{destinations, files_for_restic, writes_file};
 
 /// Returns the claims in a host's `volume_restore_except`.
 pub fn skipped_claims(engine: &Engine, vars: &Vars) -> Vec<String> {
@@ -178,13 +178,14 @@ pub(super) async fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
             continue;
         };
         let root = facts.lab_root.as_deref().unwrap_or_default();
-        let config = settings.config(
+        let mut config = settings.config(
             &fleet.cluster_name,
             run.cluster.node_name(host.name),
             fleet.distribution,
             layout,
             root,
         );
+        config.inventory_files = destinations(engine, vars, root);
         if host.role == Some(Role::Agent) {
             let servers = fleet.hosts.iter().filter(|it| it.role == Some(Role::Server));
             check_agent_keys(engine, &config, servers.map(|it| &it.vars))?;

@@ -76,7 +76,7 @@ pub(super) async fn plan(
         suffixes.push(suffix);
         placement.volumes.push(volume);
     }
-    crate::volume::restore::warn_of_unknown_claims(context, inventory, &placement);
+    crate::volume::restore::refuse_unknown_claims(inventory, &placement)?;
     let files = FileRestore::of_missing(
         context,
         inventory,
