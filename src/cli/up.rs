@@ -41,6 +41,9 @@ pub(crate) struct Args {
     /// Create an empty cluster in the place of an earlier one whose data no server has
     #[arg(long)]
     allow_empty_cluster: bool,
+    /// Apply an edit of the manifests although an application then starts without its files
+    #[arg(long)]
+    allow_empty_storage: bool,
     /// Rename the cluster of this name to the inventory's `cluster_name`
     #[arg(long, value_name = "NAME", value_parser = super::options::cluster_name)]
     from_cluster: Option<String>,
@@ -61,6 +64,7 @@ pub(crate) async fn run(mut args: Args) -> Result<(), Failure> {
     let mut context =
         args.run.context_with(&[&args.review, &args.verification, &args.safety, &args.drain]);
     context.options.allow_empty_cluster = args.allow_empty_cluster;
+    context.options.allow_empty_storage = args.allow_empty_storage;
     context.options.from_cluster = args.from_cluster;
     let UpOutcome { inventory, credentials } = up(&context).await?;
     if args.run.output != Format::Text || args.quiet {

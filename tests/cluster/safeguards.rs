@@ -194,9 +194,21 @@ fn a_replaced_first_server_is_finished_and_keeps_its_snapshots() {
     let status = shown(&lab.run(["status", "-i", lab.inventory_path()]));
     assert!(!status.contains("unfinished"), "{status}");
 
-    lab.operate_ok(&["reset"]);
-    let kept = lab.host_dir("server1").join("var/lib/k3sup/server").read_dir().unwrap().flatten();
-    let mut snapshots =
-        kept.flat_map(|it| it.path().join("snapshots").read_dir().unwrap().flatten());
-    assert!(snapshots.any(|it| it.file_name().to_string_lossy().starts_with("on-demand-")));
+    let listed = lab.ok(["snapshot", "ls", "-i", lab.inventory_path()]);
+    assert!(listed.contains("on-demand-server1-"), "{listed}");
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn a_drop_in_cannot_override_the_plan() {
+    let lab = Lab::new(1, 0);
+    lab.up(&[]);
+    let drop_in = lab.host_dir("server1").join("etc/k3sup/config.yaml.d/mine.yaml");
+    std::fs::write(&drop_in, "etcd-snapshot-retention: 1\n").unwrap();
+    lab.up(&[]);
+    lab.add_vars("    snapshot: {retention: 60}\n");
+    let refusal = lab.refused("up", &["--yes"], 6);
+    assert!(refusal.contains("mine.yaml overrides `etcd-snapshot-retention`"), "{refusal}");
+    std::fs::remove_file(drop_in).unwrap();
+    lab.up(&[]);
 }

@@ -193,6 +193,21 @@ fn latest_never_stands_for_an_older_snapshot() {
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
+fn the_last_good_snapshot_is_not_removed() {
+    let lab = Lab::new(1, 0);
+    lab.up(&[]);
+    snapshot_ok(&lab, &["save", "--name", "first"]);
+    let first = name_of(&listed(&lab)[0]);
+    let refusal = shown(&snapshot(&lab, &["rm", &first, "--yes"]));
+    assert!(refusal.contains("no good snapshot") && listed(&lab).len() == 1, "{refusal}");
+    snapshot_ok(&lab, &["save", "--name", "second"]);
+    snapshot_ok(&lab, &["rm", &first, "--yes"]);
+    snapshot_ok(&lab, &["rm", &name_of(&listed(&lab)[0]), "--yes", "--allow-no-snapshot"]);
+    assert!(listed(&lab).is_empty());
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn damage_is_remembered_and_costs_no_intact_snapshot() {
     let lab = Lab::new(1, 0);
     lab.up(&[]);
@@ -377,7 +392,7 @@ fn s3_holds_copies_and_its_failures_harm_nothing() {
     s3.stop();
     let output = snapshot(&lab, &["save", "--on", "server1", "--name", "without"]);
     let text = shown(&output);
-    assert!(output.status.success() && text.contains("warning: server1: S3"), "{text}");
+    assert!(!output.status.success() && text.contains("server1: S3"), "{text}");
     assert!(!text.contains("s3cr3tkey"));
     let output = snapshot(&lab, &["ls"]);
     assert_eq!(output.status.code(), Some(4), "{}", shown(&output));

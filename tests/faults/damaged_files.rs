@@ -146,7 +146,13 @@ fn read(name: &str, path: &Path) {
         "known_hosts" => {
             let own = PrivateKey::random(&mut rand::rng(), Algorithm::Ed25519).unwrap();
             let files = vec![path.to_owned()];
-            let keys = HostKeys { files, learn_into: None, hashed: false, mode: HostKeyMode::Yes };
+            let keys = HostKeys {
+                files,
+                learn_into: None,
+                share_in: None,
+                hashed: false,
+                mode: HostKeyMode::Yes,
+            };
             let _ = keys.check("host1", 22, own.public_key());
         }
         other => panic!("nothing reads {other}"),

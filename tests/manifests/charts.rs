@@ -14,7 +14,7 @@ use crate::support::kubernetes::kubectl;
 const NO_WAIT: [&str; 2] = ["-e", "manifests_timeout=0"];
 
 fn chart(name: &str, version: &str) -> Json {
-    let spec = json!({ "chart": name, "version": version, "failurePolicy": "abort" });
+    let spec = json!({ "chart": name, "version": version });
     object("helm.cattle.io/v1", "HelmChart", name, json!({ "spec": spec }))
 }
 
@@ -23,6 +23,7 @@ pub(super) fn the_result_of_the_job_is_reported(lab: &Lab) {
         up_with(lab, &[chart("shop", version)], options, code)
     };
     assert_contains(&run("1", &NO_WAIT, 0), "has started no job");
+    assert_eq!(get(lab, "helmchart shop")["spec"]["failurePolicy"], "abort");
     let first = create(lab, &job("helm-install-shop"));
     assert_contains(&run("1", &NO_WAIT, 0), "Helm has not finished");
     set_pod_status(lab, &first, &json!({ "phase": "Succeeded" }));

@@ -106,11 +106,11 @@ pub(super) fn an_upgrade_names_what_its_entry_does_not_show(lab: &Lab) {
          ./helm repo index mirror; rm -r shop/crds
          ./helm install hand shop -n charts --create-namespace --set colour=red",
     );
-    let output = up_online(lab, &chart("hand", &format!("repo: '{url}', adopt: true")), 0);
+    let entry = format!("repo: '{url}', adopt: true");
+    assert_contains(&up_online(lab, &chart("hand", &entry), 2), "that the entry lacks: colour");
+    let output = up_online(lab, &chart("hand", &format!("{entry}, values: {{colour: red}}")), 0);
     shell(lab, "./helm list -n charts | grep 'hand.*shop-1.0.0'");
-    for expected in
-        ["that the entry lacks: colour", "missing or differ: routes.example.org", "deprecated"]
-    {
+    for expected in ["missing or differ: routes.example.org", "deprecated"] {
         assert_contains(&output, expected);
     }
     let output = up_online(lab, &chart("hand", &format!("repo: '{url}', version: '>1'")), 0);

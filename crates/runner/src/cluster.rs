@@ -100,8 +100,10 @@ pub(super) struct ClusterState {
     ca_hash: Option<String>,
     name: String,
     secret: Secret,
-    /// The agents' secret if the inventory has none, unless they share the servers' secret.
+    /// The agents' secret that is derived from the servers'.
     pub(super) agent_secret: Option<Secret>,
+    /// Whether the agents use the servers' token or one of the user's instead.
+    pub(super) has_underived_agent_token: bool,
     /// Whether the servers use an external datastore.
     pub(super) has_external_datastore: bool,
     /// Descriptions of K3s settings that must be equal on all servers but differ.
@@ -503,7 +505,8 @@ impl ClusterState {
     }
 
     fn default_agent_token(&self) -> Secret {
-        let Some(password) = self.agent_secret.clone() else { return self.token() };
+        let derived = self.agent_secret.clone().filter(|_| !self.has_underived_agent_token);
+        let Some(password) = derived else { return self.token() };
         Token { ca_hash: self.ca_hash.clone(), user: AGENT_USER.to_owned(), password }.text()
     }
 

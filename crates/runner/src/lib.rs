@@ -164,6 +164,8 @@ struct Run<'a> {
     token_policy: Option<&'a dyn TokenPolicy>,
     /// The reasons why there is no bootstrap plan.
     bootstrap_obstacles: Vec<SafetyFinding>,
+    /// The configuration that the playbook will write, by host.
+    planned_files: BTreeMap<String, preview::config_check::HostFiles>,
 }
 
 /// Returns the Ansible variables that describe how the playbook was invoked.
@@ -320,6 +322,7 @@ impl<'a> Run<'a> {
             "past_fence": job.options.past_fence,
             "verifies_nodes": !is_user_defined,
             "keeps_changes": participation.is_some_and(|it| it.envelope().keeps_changes),
+            "allows_empty_cluster": participation.is_some_and(|it| it.envelope().allows_empty_cluster),
         });
         let mut run_vars = options_as_vars(&job.options);
         run_vars.insert("run".to_owned(), Var::Plain(run_info));
@@ -357,6 +360,7 @@ impl<'a> Run<'a> {
             spare_hosts: BTreeSet::new(),
             transactions: transaction::Transactions::default(),
             token_policy: None,
+            planned_files: BTreeMap::new(),
             bootstrap_obstacles: Vec::new(),
         };
         let secret = run.cluster.secret().clone();

@@ -79,6 +79,7 @@ mod tests {
                 "skip-preflight",
                 "force",
                 "allow-empty-cluster",
+                "allow-empty-storage",
                 "from-cluster",
                 "keep-changes",
                 "allow-no-snapshot",

@@ -144,6 +144,9 @@ pub(super) struct SnapshotRemovalArgs {
     /// Do not ask for confirmation
     #[arg(long, short)]
     pub(super) yes: bool,
+    /// Continue although no good snapshot would be left
+    #[arg(long)]
+    allow_no_snapshot: bool,
     #[command(flatten)]
     pub(super) hold: SnapshotLockArgs,
 }
@@ -383,6 +386,7 @@ impl SnapshotRemovalArgs {
     pub(super) fn context(&self) -> Context {
         let mut context = self.common.locking_context(self.check, self.hold);
         context.options.assume_yes = self.yes;
+        context.options.allow_no_snapshot = self.allow_no_snapshot;
         context
     }
 }

@@ -284,12 +284,16 @@ fn pod_with_a_sidecar() -> Json {
         json!(["sh", "-c", format!("{start}; trap '{end}; exit' TERM; sleep 9999 & wait")])
     };
     let sidecar = script("httpd -p 9000 -h /", ":");
-    let main = script(":", "sleep 2; wget -O /data/page 127.0.0.1:9000 && echo >/data/flushed");
+    let main = script(
+        ":",
+        "sleep 2; wget -O /data/page 127.0.0.1:9000 && test -e /data/hook && echo >/data/flushed",
+    );
+    let hook = json!({ "preStop": { "exec": { "command": ["sh", "-c", "echo >/data/hook"] } } });
     let mount = json!({ "name": "data", "mountPath": "/data" });
     let spec = json!({
         "nodeName": "server2",
         "initContainers": [{ "name": "proxy", "image": IMAGE, "command": sidecar, "restartPolicy": "Always" }],
-        "containers": [{ "name": "main", "image": IMAGE, "command": main, "volumeMounts": [mount] }],
+        "containers": [{ "name": "main", "image": IMAGE, "command": main, "volumeMounts": [mount], "lifecycle": hook }],
         "volumes": [{ "name": "data", "hostPath": { "path": "/srv/flusher", "type": "DirectoryOrCreate" } }],
     });
     json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "flusher" }, "spec": spec })
@@ -613,7 +617,7 @@ impl Site {
         self.cluster.kubectl("delete configmap settings");
         // The other application would have no node for its next pod, so it keeps the one that it has.
         self.cluster.kubectl("taint node server1 broken:NoSchedule");
-        expect(&mut self.cluster, "stop --yes -e stop_timeout=10", 0, "no place for a replacement");
+        self.cluster.ok("stop", &["--yes", "-e", "stop_timeout=10"]);
         self.cluster.fleet.on("server2", "test -e /srv/flusher/flushed");
         for _ in 0..2 {
             expect(&mut self.cluster, impatient, 2, "default/forgetful");

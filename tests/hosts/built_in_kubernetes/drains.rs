@@ -93,12 +93,16 @@ pub fn a_pod_stays_with_the_files_of_its_host_path(cluster: &mut Cluster) {
         "lacks the files of its hostPath /srv/notes",
     );
 
-    // A network share shows the same files everywhere.
     let others: Vec<String> =
         cluster.nodes().filter(|it| *it != "agent1").map(str::to_owned).collect();
-    for host in &others {
-        cluster.fleet.on(host, "mkdir -p /srv/notes; touch /srv/notes/file");
-    }
+    let copy = |cluster: &Cluster, text: &str| {
+        for host in &others {
+            cluster.fleet.on(host, &format!("mkdir -p /srv/notes; echo {text} >/srv/notes/file"));
+        }
+    };
+    copy(cluster, "past");
+    expect(cluster, &format!("{REBOOT} --check"), 6, "lacks the files of its hostPath /srv/notes");
+    copy(cluster, "text");
     expect(cluster, &format!("{REBOOT} --check"), 7, "gets that node's hostPath");
     for host in &others {
         cluster.fleet.on(host, "rm -r /srv/notes");

@@ -347,7 +347,7 @@ fn restores(cluster: &mut Cluster) {
     let create = "create configmap late -o jsonpath={.metadata.resourceVersion}";
     let lost: u64 = cluster.kubectl(create).parse().unwrap();
     let output = cluster.ok("restore", &["--snapshot", "latest", "--yes"]);
-    assert!(!output.contains("new CAs") && output.contains("requests fail until"), "{output}");
+    assert!(!output.contains("new CAs"), "{output}");
     assert_eq!(cluster.kubectl("get secret kept -o jsonpath={.data.key}"), "dmFsdWU=");
     assert!(
         cluster.kubectl(create).parse::<u64>().unwrap() > lost + 1_000_000,

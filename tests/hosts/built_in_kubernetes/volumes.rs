@@ -299,7 +299,7 @@ fn everything_is_restored(cluster: &mut Cluster, original: &str) {
     expect(
         cluster,
         "restore --snapshot latest --check -e volume_restore_except=files",
-        7,
+        2,
         "has no effect",
     );
     expect(cluster, "restore --snapshot latest --yes", 0, "gets the backup");
@@ -319,8 +319,9 @@ fn the_old_cluster_returns_after_an_empty_one_was_created(cluster: &mut Cluster,
     lose_everything(cluster);
     let refusal = cluster.run("up", &[]).1;
     let advice = advised(&refusal, "bring that cluster back");
-    let output = cluster.ok("up", &["--allow-empty-cluster"]);
-    assert!(output.contains("the repository of agent1 has backups"), "{output}");
+    let without_snapshots = r#"up -e '{"snapshot": {"retention": 5}}' --accept-inventory"#;
+    expect(cluster, without_snapshots, 2, "the repository of agent1 has backups");
+    cluster.ok("up", &["--allow-empty-cluster"]);
     cluster.ok("snapshot", &["save"]);
     expect(cluster, &format!("{advice} --yes"), 0, "gets the backup");
     assert_eq!(describe(cluster, "shop"), original);

@@ -29,7 +29,7 @@ pub use cluster::needs_full_program;
 pub use control::async_status::in_background;
 pub use control::command::split_script_line;
 pub use control::python::external_module;
-pub use diff::{Diff, DiffSide, FORMER_VALUES};
+pub use diff::{Diff, DiffSide, PUBLIC_VALUES};
 pub use facts::facts;
 pub(crate) use system::reboot::is_reboot;
 pub use types::{

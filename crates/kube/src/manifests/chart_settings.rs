@@ -1,4 +1,4 @@
-//! Adapts the entries of `charts` to the cluster's Helm controller.
+//! Adapts `HelmChart` objects to the cluster's Helm controller.
 
 use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::Value as Json;
@@ -19,6 +19,9 @@ pub(super) async fn complete(
 ) -> Result<(), ApiError> {
     let (charts, mut others): (Vec<_>, Vec<_>) =
         objects.iter_mut().partition(|it| it.manifest.origin == CHARTS_ORIGIN);
+    for chart in others.iter_mut().filter(|it| super::charts::is_chart(&it.object)) {
+        Box::pin(keep_release_on_failure(client, discovery, chart)).await?;
+    }
     if charts.is_empty() {
         return Ok(());
     }
@@ -58,6 +61,22 @@ pub(super) async fn complete(
             chart.refusal.clone_from(&config.refusal);
         } else {
             chart.refusal = find(client, discovery, &name).await?.and_then(|it| refusal(&it.1));
+        }
+    }
+    Ok(())
+}
+
+/// By default, K3s uninstalls a release whose upgrade has failed. The setting that prevents this
+/// waits for another change, because it would start an upgrade itself.
+async fn keep_release_on_failure(
+    client: &Client,
+    discovery: &mut Discovery<'_>,
+    chart: &mut Desired<'_>,
+) -> Result<(), ApiError> {
+    if text(&chart.object, POLICY).is_empty() {
+        let live = find(client, discovery, &chart.name).await?.unwrap_or_default().1;
+        if is_changed(&chart.object, &live) || text(&live, POLICY) == "abort" {
+            set(&mut chart.object, "failurePolicy", "abort");
         }
     }
     Ok(())

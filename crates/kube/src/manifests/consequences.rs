@@ -78,6 +78,8 @@ impl fmt::Display for Consequence {
 #[derive(Default)]
 struct Findings {
     warnings: Vec<Consequence>,
+    /// Refusals, unless the user accepts that an application starts without its files.
+    lost_storage: Vec<Consequence>,
     /// A refusal, unless the run also installs charts, which may adapt to the edit.
     breakage: Option<Consequence>,
     /// A refusal in any case.
@@ -101,6 +103,7 @@ pub(super) async fn report(
         let message = |consequence: &Consequence| edit.desired.message(&consequence.to_string());
         findings.warnings.extend(findings.breakage.take_if(|_| changes.installs_charts));
         report.warnings.extend(findings.warnings.iter().map(message));
+        report.lost_storage.extend(findings.lost_storage.iter().map(message));
         report.changes.extend(findings.certain_breakage.or(findings.breakage).map(|breakage| {
             let refusal = ObjectChangeKind::Invalid(message(&breakage));
             without_diff(edit.desired.name.to_string(), refusal)
@@ -113,10 +116,10 @@ async fn examine(
     client: &Client,
     edit: &Edit<'_>,
     changes: &Changes<'_>,
-    Findings { warnings, breakage, certain_breakage }: &mut Findings,
+    Findings { warnings, lost_storage, breakage, certain_breakage }: &mut Findings,
 ) -> Result<(), ApiError> {
     let Desired { name, .. } = edit.desired;
-    warnings.extend(empty_claim(name, edit.live, edit.next, changes.stale));
+    lost_storage.extend(empty_claim(name, edit.live, edit.next, changes.stale));
     warnings.extend(packaged_object(edit.live));
     if (name.group(), name.kind.as_str()) == ("", "Service") {
         *certain_breakage = ssh_port::taken(client, edit).await?;
@@ -143,8 +146,8 @@ async fn examine(
             }
             warnings.extend(held_by_pause(name, &edit.desired.object, edit.live, edit.next));
             warnings.extend(stranding(client, edit).await?);
-            warnings.extend(mounts::other_source(edit.live, edit.next));
-            warnings.extend(mounts::moving_host_path(&replacement));
+            lost_storage.extend(mounts::other_source(edit.live, edit.next));
+            lost_storage.extend(mounts::moving_host_path(&replacement));
             warnings.extend(unmeant_scaling(client, edit).await?);
             warnings.extend(sharing::joined_service(client, edit, changes).await?);
         }

@@ -87,14 +87,10 @@ struct Desired<'a> {
 impl<'a> Desired<'a> {
     fn new(manifest: &'a Manifest) -> Self {
         let mut object: Json = serde_json::from_str(&manifest.object.0).unwrap_or_default();
-        let mut warnings: Vec<String> = normalizing::remove_overridden_variables(&mut object)
+        let warnings: Vec<String> = normalizing::remove_overridden_variables(&mut object)
             .iter()
             .map(|name| format!("the variable {name} is repeated: only its last value is applied"))
             .collect();
-        if charts::is_chart(&object) && text(&object, "/spec/failurePolicy").is_empty() {
-            let risk = "without `failurePolicy: abort`, a failed upgrade uninstalls the release";
-            warnings.push(risk.to_owned());
-        }
         Self {
             manifest,
             name: ObjectName::of(&object),

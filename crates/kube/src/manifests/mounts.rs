@@ -1,4 +1,4 @@
-//! Warns of the edits after which an application starts without the files that it has now.
+//! Finds the edits after which an application starts without the files that it has now.
 
 use k3sup_rs_core::advice::Remedy;
 use serde::Deserialize as _;

@@ -140,6 +140,7 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
     }
     report.changes.extend(effects.changes);
     report.warnings.extend(effects.warnings);
+    report.lost_storage = effects.lost_storage;
     Ok(report)
 }
 

@@ -88,25 +88,19 @@ pub(super) async fn leave_no_plain_text(
         rewrite.await.map_err(|failure| failure.hint(RETRY_HINT))?;
         stored = inspect(inventory, connector).await;
     }
-    let warning = match stored {
-        Err(failure) => format!("all Secrets were written again; {}", failure.message),
-        Ok(secrets) => match secrets.problem() {
-            Some(problem) => {
-                return Err(Failure::new(ExitCode::HostFailed, problem).hint(RETRY_HINT));
-            }
-            None if !secrets.is_in_own_store => "the files and backups of the database may still \
-                hold earlier revisions of the Secrets in plain text"
-                .to_owned(),
-            None => match defrag::erase_history(operation).await {
-                Ok(()) => return Ok(()),
-                Err(failure) => format!(
-                    "new snapshots hold earlier revisions of the Secrets in plain text until you \
-                     run `k3sup-rs defrag`: {}",
-                    failure.message
-                ),
-            },
-        },
-    };
-    operation.context.warning(&format!("warning: {warning}"));
-    Ok(())
+    let secrets = stored.map_err(|failure| failure.hint(RETRY_HINT))?;
+    if let Some(problem) = secrets.problem() {
+        return Err(Failure::new(ExitCode::HostFailed, problem).hint(RETRY_HINT));
+    }
+    if !secrets.is_in_own_store {
+        operation.context.warning(
+            "note: the files and backups of the database may still hold earlier revisions of the \
+             Secrets in plain text",
+        );
+        return Ok(());
+    }
+    defrag::erase_history(operation).await.map_err(|failure| {
+        let subject = "the Secrets are encrypted, but their earlier revisions are not erased";
+        crate::failures::prefixed(subject, failure).hint("run `k3sup-rs defrag` to erase them")
+    })
 }

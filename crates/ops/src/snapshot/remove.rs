@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView, expired_snapshots};
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::error::SnapshotError;
@@ -163,8 +164,14 @@ async fn confirm_and_remove(
             to_remove.place == snapshot.place && to_remove.view.name == snapshot.view.name
         })
     };
-    if listed.iter().filter(is_retained).filter(is_intact).count() == 0 {
-        context.warning("warning: no good snapshot of this cluster would be left");
+    let is_last = selected.iter().any(|it| is_intact(&it))
+        && !listed.iter().filter(is_retained).any(|it| is_intact(&it));
+    if is_last && !context.options.allow_no_snapshot {
+        let save = Remedy::manual("save another with `k3sup-rs snapshot save`").then_again();
+        return Err(Refusal::new("no good snapshot of this cluster would be left", save)
+            .or(Remedy::again_with("--allow-no-snapshot").when("you need none"))
+            .nothing_changed()
+            .into());
     }
     if check {
         return Ok(RemoveOutcome::Planned(SnapshotList {

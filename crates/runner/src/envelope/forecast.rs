@@ -38,6 +38,8 @@ pub(super) struct Forecast {
     pub(super) losses: BTreeSet<String>,
     /// The K3s servers on which a setting changes that must match on all servers.
     pub(super) shared_setting_hosts: BTreeSet<String>,
+    /// The edits after which an application starts without its files.
+    pub(super) lost_storage: Vec<String>,
     /// The applications, if the API has listed them.
     pub(super) applications: Option<Applications>,
     /// The new content of [`overrides_path`], by the index of each adopted node on which it changes.
@@ -84,7 +86,7 @@ pub(super) async fn forecast(
     for step in steps.filter(|it| it.action == Action::Migrate && run.limit.contains(&it.server)) {
         forecast.plan.nodes.entry("migrate").or_default().push(step.server.clone());
     }
-    for change in object_changes(run, &mut forecast.applications).await {
+    for change in object_changes(run, &mut forecast).await {
         forecast.add_object(run, &change);
     }
     forecast
@@ -279,11 +281,8 @@ fn register(host: &mut HostRun, step: &TaskStep, stage: &ItemStage) {
 }
 
 /// Asks a server how the objects, labels and taints differ from the inventory. The same request reads
-/// the `applications`.
-async fn object_changes(
-    run: &mut Run<'_>,
-    applications: &mut Option<Applications>,
-) -> Vec<ObjectChange> {
+/// what the `forecast` says about applications.
+async fn object_changes(run: &mut Run<'_>, forecast: &mut Forecast) -> Vec<ObjectChange> {
     let Some(workloads) = run.cluster.workloads.clone() else { return Vec::new() };
     let server = run.cluster.working_api_server().and_then(|name| {
         let api = run.cluster.locations.get(name)?.kubernetes.as_ref()?.api.clone()?;
@@ -310,12 +309,13 @@ async fn object_changes(
         match host.host_state.peek(&read) {
             Some(ReadResult::Kubernetes(ApiAnswer::Manifests(report))) => {
                 changes.extend_from_slice(&report.changes);
+                forecast.lost_storage.clone_from(&report.lost_storage);
             }
             Some(ReadResult::Kubernetes(ApiAnswer::Changes(found))) => {
                 changes.extend_from_slice(found);
             }
             Some(ReadResult::Kubernetes(ApiAnswer::Applications(found))) => {
-                *applications = Some(found.clone());
+                forecast.applications = Some(found.clone());
             }
             // The run may repair the cause of an error before its task asks again.
             _ => host.invalidate_reads(&[read]),

@@ -89,6 +89,8 @@ pub struct Envelope {
     pub accepts_inventory: bool,
     /// Whether the user wants to revert a later commit of the inventory.
     pub allows_older_checkout: bool,
+    /// Whether to apply an edit after which an application starts without its files.
+    pub allows_empty_storage: bool,
     /// Whether the user wants an empty cluster in the place of one whose data no server has.
     pub allows_empty_cluster: bool,
     /// Whether a change may proceed if its safety snapshot fails.
@@ -151,6 +153,7 @@ impl Envelope {
             subject: None,
             accepts_inventory: false,
             allows_older_checkout: false,
+            allows_empty_storage: false,
             allows_empty_cluster: false,
             allows_no_snapshot: false,
             keeps_changes: false,
@@ -209,10 +212,10 @@ impl Envelope {
         self.state.lock().conclusion.clone()
     }
 
-    /// Returns the values that the last run has applied and that are certainly no secrets, a line each.
-    pub(crate) fn former_public_values(&self) -> String {
+    /// Returns the values of the last run and of this one without their secrets, a line each.
+    pub(crate) fn public_values(&self) -> String {
         let state = self.state.lock();
-        let inputs = state.history.applied.iter().flat_map(|it| &it.inputs);
+        let inputs = state.history.applied.iter().chain(&state.inputs).flat_map(|it| &it.inputs);
         inputs.filter_map(applied::Input::public_value).collect::<Vec<_>>().join("\n")
     }
 

@@ -17,7 +17,7 @@ use super::forecast::{Forecast, expiring_snapshots, forecast};
 use super::git::Commit;
 use super::history::format_time;
 use super::observation::{Depth, Observation, observe};
-use super::plan::{ChangePlan, list};
+use super::plan::{ChangePlan, SettingChange, list};
 use super::recording::now_unix_s;
 use super::spec::SettingsPolicy;
 use super::{Envelope, agent_settings, hazards, project, restarts};
@@ -49,7 +49,7 @@ pub(super) async fn review(
         let state = envelope.state.lock();
         (state.history.applied.clone(), state.digest_key.clone(), state.observed.installed.clone())
     };
-    let Forecast { mut plan, losses, shared_setting_hosts, applications, .. } =
+    let Forecast { mut plan, losses, shared_setting_hosts, lost_storage, applications, .. } =
         if let Some(playbook) = playbook {
             forecast(run, playbook, &installed).await
         } else {
@@ -76,7 +76,8 @@ pub(super) async fn review(
     if let Some(applications) = &applications {
         super::goal::stale_addresses::plan(run, applications, &mut plan);
     }
-    add_effects(run, &mut plan).await;
+    add_effects(run, &mut plan);
+    let lost_retention = add_expiry(run, &mut plan).await;
     if playbook.is_some() {
         warn_about_rendered_settings(run, envelope, &plan, previous.hosts.is_empty());
     }
@@ -91,12 +92,10 @@ pub(super) async fn review(
     if !plan.is_empty() {
         run.context.sinks.lock().report.plan(&plan);
     }
-    stop_at_slips(
-        run,
-        envelope,
-        &find_slips(run, &difference, losses, plan.is_destructive, target),
-        &previous,
-    )?;
+    let mut slips = find_slips(run, &difference, losses, plan.is_destructive, target);
+    slips.extend(lost_retention);
+    stop_at_slips(run, envelope, &slips, &previous)?;
+    stop_at_lost_storage(run, envelope, &lost_storage)?;
     let (nodes, others): (Vec<_>, Vec<_>) =
         plan.objects.values().flatten().partition(|object| object.starts_with("Node "));
     if !nodes.is_empty() {
@@ -115,7 +114,7 @@ pub(super) async fn review(
     }
     if let Some(restarting) = plan.nodes.get("restart") {
         restarts::check(run, envelope.spec.restarts, restarting).await?;
-        warn_about_overrides(run, restarting).await;
+        refuse_overridden_changes(run, restarting).await?;
         let workloads = applications.as_ref().map_or(&[][..], |it| &it.workloads);
         canary::rank_agents(run, restarting, workloads);
     }
@@ -156,15 +155,20 @@ fn command_of(run: &Run<'_>, name: &str) -> Option<&'static str> {
     describe_setting(name, run.fleet.distribution)?.command
 }
 
-/// Names the settings that the `restarting` nodes will not use.
-async fn warn_about_overrides(run: &mut Run<'_>, restarting: &[String]) {
-    for (host, overrides) in find_overrides(run, restarting).await {
-        for text in overrides {
-            let remedy =
-                Remedy::manual("delete the key from that file").then(Remedy::restart(&host));
-            run.context.warn(format!("{host}: {text}; {remedy}"));
-        }
+/// Refuses the changes of settings that the `restarting` nodes would not use.
+async fn refuse_overridden_changes(
+    run: &mut Run<'_>,
+    restarting: &[String],
+) -> Result<(), Failure> {
+    let found = find_overrides(run, restarting).await;
+    let lines =
+        found.iter().flat_map(|(host, all)| all.iter().map(move |it| format!("{host}: {it}")));
+    let lines: Vec<String> = lines.collect();
+    if lines.is_empty() {
+        return Ok(());
     }
+    let remedy = Remedy::manual("delete the setting from that file").then_again();
+    Err(Refusal::new(lines.join("\n"), remedy).nothing_changed().into())
 }
 
 /// Refuses a plan whose drains cannot complete. Of the `restarting` nodes, those with a new release are drained.
@@ -244,18 +248,25 @@ fn capture(run: &Run<'_>, envelope: &Envelope, key: &DigestKey) -> AppliedRecord
     }
 }
 
-async fn add_effects(run: &mut Run<'_>, plan: &mut ChangePlan) {
+/// Adds the snapshots that a new retention deletes. Returns a slip if nobody has chosen that number.
+async fn add_expiry(run: &mut Run<'_>, plan: &mut ChangePlan) -> Option<Slip> {
+    let names = ["snapshot.retention", "config.etcd-snapshot-retention"];
+    let is_retention = |change: &SettingChange| names.contains(&change.name.as_str());
+    let is_chosen = plan.settings.iter().any(|it| is_retention(it) && it.after.is_some());
+    let change = plan.settings.iter_mut().find(|it| is_retention(it))?;
+    let effect = match expiring_snapshots(run).await {
+        0 => return None,
+        1 => "deletes 1 snapshot".to_owned(),
+        count => format!("deletes {count} snapshots"),
+    };
+    let message = format!("`{}` is gone, and the value that applies now {effect}", change.name);
+    change.effect = Some(effect);
+    (!is_chosen).then_some(Slip { message, hint: "set the number of snapshots to keep" })
+}
+
+fn add_effects(run: &Run<'_>, plan: &mut ChangePlan) {
     for change in &mut plan.settings {
         change.effect = command_of(run, &change.name).map(|it| format!("for `k3sup-rs {it}`"));
-    }
-    let names = ["snapshot.retention", "config.etcd-snapshot-retention"];
-    let retention = plan.settings.iter_mut().find(|it| names.contains(&it.name.as_str()));
-    if let Some(change) = retention {
-        change.effect = match expiring_snapshots(run).await {
-            0 => None,
-            1 => Some("deletes 1 snapshot".to_owned()),
-            count => Some(format!("deletes {count} snapshots")),
-        };
     }
     let is_address = |name: &str| ["api_vip", "api_endpoint", "loadbalancer_vip"].contains(&name);
     for change in plan.settings.iter_mut().filter(|it| is_address(&it.name) && it.before.is_some())
@@ -324,6 +335,20 @@ fn stop_at_slips(
         return Ok(());
     }
     consent::require(run, envelope, Risk::Slip, refusal(run, slips, previous))
+}
+
+fn stop_at_lost_storage(
+    run: &Run<'_>,
+    envelope: &Envelope,
+    edits: &[String],
+) -> Result<(), Failure> {
+    if edits.is_empty() {
+        return Ok(());
+    }
+    let message = format!("an application would start without its files\n{}", edits.join("\n"));
+    let remedy = Remedy::manual("correct the manifests").then_again();
+    let refusal = Refusal::new(run.context.masker.mask(&message), remedy);
+    consent::require(run, envelope, Risk::EmptyStorage, refusal)
 }
 
 fn stop_at_older_checkout(

@@ -19,8 +19,10 @@ const OPTIONAL: [&str; 4] = ["nofail", "noauto", "_netdev", "x-systemd.automount
 /// The shell functions that `up` and the check at boot use too. They are plain text.
 const FUNCTIONS: [&str; 2] = ["templates/mounts.sh.j2", "templates/used-mounts.sh.j2"];
 
-/// Prints the arguments that the host is still meant to mount and has not, and then whether the node has started since the boot.
+/// Prints the further arguments that the host is still meant to mount and has not, and then whether the node has started
+/// since the boot. $1 is the check at boot.
 const UNMOUNTED_SCRIPT: &str = r#"
+check=$1; shift
 for path; do
     options_of "$path" >/dev/null && ! has_file_system "$path" && printf '%s\n' "$path"
 done
@@ -35,12 +37,15 @@ pub(super) fn check_file(layout: &Layout) -> String {
 /// Notes the mount points that the check of `playbooks/plays/required-mounts.yml` requires, and that are not mounted,
 /// or were mounted too late for a pod.
 pub(super) fn inspect(layout: &Layout, reader: &mut Reader<'_>, inspection: &mut HostInspection) {
-    let check = reader.text(&check_file(layout));
+    let path = check_file(layout);
+    let check = reader.text(&path);
     let Some(points) = check.as_deref().map(required_by).filter(|it| !it.is_empty()) else {
         return;
     };
     let arguments: Vec<&str> = points.iter().map(String::as_str).collect();
-    let output = run_with_functions(UNMOUNTED_SCRIPT, &arguments, reader).unwrap_or_default();
+    let output =
+        run_with_functions(UNMOUNTED_SCRIPT, &[&[path.as_str()], &arguments[..]].concat(), reader)
+            .unwrap_or_default();
     let unmounted = output.lines().filter(|it| it.starts_with('/')).map(str::to_owned).collect();
     if output.lines().last() == Some("started") {
         inspection.lost_mounts = unmounted;

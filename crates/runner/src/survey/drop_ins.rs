@@ -1,5 +1,6 @@
 //! Finds the drop-in files on a host that replace settings of the inventory.
 
+use k3sup_rs_cluster::k3s::installed::is_list;
 use k3sup_rs_cluster::layout::{Distribution, Layout, is_skipped_drop_in};
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::settings::eval_host_var;
@@ -130,6 +131,39 @@ pub(super) fn overrides(
     compare(&serde_json::from_str(&config).unwrap_or_default(), &files)
 }
 
+/// Describes each setting that the run changes on `host`, and to which something on the host gives another value.
+pub(super) fn overridden_changes(
+    run: &Run<'_>,
+    host: &HostRun,
+    layout: &Layout,
+    reader: &mut Reader<'_>,
+) -> Vec<String> {
+    let Some(planned) = run.planned_files.get(host.name()) else { return Vec::new() };
+    let parse = |path: &str, text: &str| Some(yaml::parse(path, text).ok()?.root().to_json());
+    let mut changes = serde_json::Map::new();
+    for (path, text) in planned.iter().filter(|it| it.0.starts_with(&layout.config_file)) {
+        let current = reader.text(path).and_then(|text| parse(path, &text)).unwrap_or_default();
+        let Some(Json::Object(settings)) = parse(path, text) else { continue };
+        changes.extend(settings.into_iter().filter(|(key, value)| current.get(key) != Some(value)));
+    }
+    let installed = host.facts().into_iter().flat_map(|facts| &facts.k3s);
+    let flags = installed.flat_map(|it| it.flags.iter().map(|flag| (flag, &it.command.0)));
+    // K3s adds the items of a list on its command line to those of its files.
+    let mut found: Vec<String> = flags
+        .filter(|(flag, _)| changes.contains_key(*flag) && !is_list(flag))
+        .map(|(flag, path)| describe_override(path, flag))
+        .collect();
+    let paths = of_configuration(run, layout, reader);
+    let files: Vec<_> =
+        paths.into_iter().filter_map(|path| Some((reader.text(&path)?, path))).collect();
+    found.extend(compare(&changes.into(), &files));
+    found
+}
+
+fn describe_override(path: &str, key: &str) -> String {
+    format!("{path} overrides `{key}`, so the inventory's value has no effect")
+}
+
 /// `files` has the text and the path of each drop-in. A key that ends in `+` appends, so it replaces nothing.
 fn compare(config: &Json, files: &[(String, String)]) -> Vec<String> {
     let parse = |(text, path): &(String, String)| {
@@ -140,7 +174,7 @@ fn compare(config: &Json, files: &[(String, String)]) -> Vec<String> {
         let (actual, path) =
             files.iter().rev().find_map(|(it, path)| Some((it.get(key)?, path)))?;
         (is_foreign(path) && !wanted.is_null() && arguments(actual) != arguments(wanted))
-            .then(|| format!("{path} overrides `{key}`, so the inventory's value has no effect"))
+            .then(|| describe_override(path, key))
     };
     config.as_object().into_iter().flatten().filter_map(describe).collect()
 }

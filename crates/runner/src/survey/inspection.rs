@@ -66,14 +66,15 @@ pub(crate) async fn find_overrides(
     run: &mut Run<'_>,
     names: &[String],
 ) -> BTreeMap<String, Vec<String>> {
-    let inspect =
-        |run: &Run<'_>, index: usize, location: &NodeLocation, reader: &mut Reader<'_>| {
-            let host =
-                run.hosts.get(index).filter(|host| names.iter().any(|it| it == host.name()))?;
-            let adopted =
-                external_installation(run.fleet.distribution, host.fleet.role?, host.facts()?);
-            adopted.is_none().then(|| drop_ins::overrides(run, host, &location.layout, reader))
-        };
+    let inspect = |run: &Run<'_>,
+                   index: usize,
+                   location: &NodeLocation,
+                   reader: &mut Reader<'_>| {
+        let host = run.hosts.get(index).filter(|host| names.iter().any(|it| it == host.name()))?;
+        let adopted =
+            external_installation(run.fleet.distribution, host.fleet.role?, host.facts()?);
+        adopted.is_none().then(|| drop_ins::overridden_changes(run, host, &location.layout, reader))
+    };
     read_until_known(run, inspect).await
 }
 

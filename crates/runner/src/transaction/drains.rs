@@ -9,13 +9,14 @@ use k3sup_rs_ansible::modules::drain_timeout_ms;
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiQuery, Change, DrainObstacle, DrainObstacles, DrainOptions,
-    Maintenance, MovingHostPath, PathKind, Read, ReadResult,
+    Maintenance,
 };
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::api;
+use super::host_paths::files_left_behind;
 use crate::Run;
 use crate::envelope::OperationSpec;
 use crate::execution::job::{ItemOutcome, ItemStage, Job};
@@ -40,7 +41,7 @@ pub(crate) fn resets_some_nodes(run: &Run<'_>) -> bool {
         && !run.context.options.ends_cluster
 }
 
-fn index_of(run: &Run<'_>, node: &str) -> Option<usize> {
+pub(super) fn index_of(run: &Run<'_>, node: &str) -> Option<usize> {
     run.hosts.iter().position(|it| run.cluster.node_name(it.name()) == node)
 }
 
@@ -146,58 +147,6 @@ fn warn_of_lost_labels(
             );
             host.warn_once(&run.context, &warning);
         }
-    }
-}
-
-/// Describes the `host_paths` of `node` whose files another node is known to lack. A network file system
-/// shows the same files on all of them.
-async fn files_left_behind(
-    run: &mut Run<'_>,
-    node: &str,
-    host_paths: &[MovingHostPath],
-) -> Vec<DrainObstacle> {
-    let mut obstacles = Vec::new();
-    for MovingHostPath { workload, path, places } in host_paths {
-        let Some(own) = files(run, node, path).await.filter(|it| !it.is_empty()) else { continue };
-        for place in places {
-            if files(run, place, path)
-                .await
-                .is_some_and(|there| own.iter().any(|name| !there.contains(name)))
-            {
-                let obstacle = DrainObstacle::new(
-                    format!(
-                        "{workload} could move to {place}, which lacks the files of its hostPath {path}"
-                    ),
-                    format!(
-                        "give {workload} a `nodeSelector` for {node}, or, if its files never change, copy {path} to the other nodes"
-                    ),
-                );
-                obstacles.push(obstacle.or_force(format!("move {workload} without its files")));
-                break;
-            }
-        }
-    }
-    obstacles
-}
-
-/// Returns the names in the directory at `path` on `node`, or `path` if that is a device or a file with
-/// content. Returns `None` if they are unknown.
-async fn files(run: &mut Run<'_>, node: &str, path: &str) -> Option<Vec<String>> {
-    let index = index_of(run, node)?;
-    let host = run.hosts.get_mut(index)?;
-    let (user, path) = (host.observing_user(), path.to_owned());
-    let read = Read::Path { path: path.clone(), follow: true, hash: false };
-    match host.read_uncached(&run.context, user.as_deref(), read).await.ok()?.ok()? {
-        ReadResult::Path(Some(facts)) if facts.kind == PathKind::File => {
-            return Some(Vec::from_iter((facts.size > 0).then_some(path)));
-        }
-        ReadResult::Path(Some(facts)) if facts.kind == PathKind::Other => return Some(vec![path]),
-        ReadResult::Path(None) => return Some(Vec::new()),
-        _ => {}
-    }
-    match host.read_uncached(&run.context, user.as_deref(), Read::Directory { path }).await {
-        Ok(Ok(ReadResult::Names(names))) => Some(names.unwrap_or_default()),
-        _ => None,
     }
 }
 

@@ -28,6 +28,7 @@ pub(crate) mod drains;
 mod driver;
 mod drop_ins;
 mod heartbeats;
+mod host_paths;
 mod judge;
 mod metadata;
 mod node;

@@ -23,6 +23,8 @@ pub(crate) static KUBE_MANIFESTS: ModuleSpec = ModuleSpec {
 enum State {
     /// Only checks that the API server accepts the objects.
     Valid,
+    /// Like `Started`, but only for the objects that nodes may need to become Ready.
+    Infrastructure,
     /// Applies the objects that the cluster can accept now, and deletes none.
     Started,
     /// Applies all objects, and deletes those that have left the inventory.
@@ -45,6 +47,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     // An empty list would delete every object.
     let mut set = manifests
         .ok_or_else(|| PlanError::failed("`kube_manifests` works only in the playbooks of `up`"))?;
+    if state == State::Infrastructure {
+        super::infrastructure::retain(&mut set);
+    }
     if let Some(helm) = &mut set.helm {
         api.kubeconfig().clone_into(&mut helm.kubeconfig);
     }
@@ -66,12 +71,12 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         _ => None,
     });
     let rejections: Vec<&str> = rejections.collect();
-    if !rejections.is_empty() && state != State::Started {
+    if !rejections.is_empty() && matches!(state, State::Valid | State::Applied) {
         return Err(PlanError::failed(format!("invalid manifests:\n{}", rejections.join("\n"))));
     }
     let timeout_ms = match state {
         State::Valid => return Ok(plan),
-        State::Started => {
+        State::Infrastructure | State::Started => {
             let is_applied =
                 |kind: &_| matches!(kind, ObjectChangeKind::Create | ObjectChangeKind::Update);
             changes.retain(|change| is_applied(&change.kind));

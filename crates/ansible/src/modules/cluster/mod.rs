@@ -2,6 +2,7 @@
 
 pub(crate) mod authorities;
 pub(crate) mod binary;
+mod infrastructure;
 pub(crate) mod kernel;
 mod kube_api;
 pub(crate) mod kube_maintenance;

@@ -8,7 +8,7 @@ use k3sup_rs_core::advice::Remedy;
 use serde_json::Value as Json;
 
 use super::helm::{Helm, Output, parse};
-use super::history::History;
+use super::history::{History, State};
 use super::{HELM_NAMESPACE, has_namespace, name_of, release_of};
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
@@ -89,11 +89,14 @@ impl<'a> NextRevision<'a> {
             let old = helm.recorded("values", &name, revision).await?;
             let dropped =
                 dropped_keys(&old, &serde_json::from_str(&release.values.0).unwrap_or_default());
-            if !dropped.is_empty() {
-                self.warn(&format!(
-                    "it loses the values that the entry lacks: {}",
-                    dropped.join(", ")
-                ));
+            let (is_lost, dropped) = (!dropped.is_empty(), dropped.join(", "));
+            if is_lost && self.history.state(release) == State::Foreign {
+                return Err(ApiError::other(format!(
+                    "it would lose the values that the entry lacks: {dropped}; add them to the \
+                     entry's `values`, from which you can remove them after this run"
+                )));
+            } else if is_lost {
+                self.warn(&format!("values that were set by hand are reset: {dropped}"));
             }
         }
         let definitions = helm.definitions(&self.release).await.map_err(|error| {

@@ -61,7 +61,7 @@ fn a_value_that_would_break_the_cluster_is_refused_before_any_change() {
         ("sysctl: {'-net.ipv4.conf.*.forwarding': '0'}", "would cut the pods off"),
         ("sysctl: [net.bridge.bridge-nf-call-iptables=0]", "off from Services"),
         (
-            "sysctl: {net.ipv6.conf.all.disable_ipv6: 1}\nconfig: {cluster-cidr: '10.42.0.0/16,fd00::/56'}",
+            "sysctl: {net.ipv6.conf.all.disable_ipv6: 1}\nconfig: {cluster-cidr: '10.42.0.0/16,fd00::/56'}\nnode_ip: '10.0.0.1,fd01::1'",
             "would delete the IPv6 addresses",
         ),
         (

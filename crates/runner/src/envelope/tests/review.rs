@@ -23,13 +23,15 @@ fn the_plan_names_the_setting_its_effect_and_exactly_the_nodes_that_restart() {
             names.chain([dir.clone()]).map(|path| (path, FakeFile { content: None, mode: 0 }));
         project.world().host("s1").files.extend(files);
         project.edit(SITE, "  retention: 60\n", "");
+        project.assert_refused("is gone, and the value that applies now deletes 17 snapshots");
+        project.edit(SITE, "snapshot:\n", "snapshot:\n  retention: 5\n");
         project.world().started.clear();
         for is_check in [true, false] {
             project.options.check = is_check;
             project.up().unwrap();
             assert_eq!(
                 project.screen.plan,
-                ["snapshot.retention: 60 → 5 (default) on s1; deletes 17 snapshots", "restart s1"]
+                ["snapshot.retention: 60 → 5 on s1; deletes 17 snapshots", "restart s1"]
             );
         }
         assert_eq!(project.world().started, ["s1"]);
@@ -58,7 +60,7 @@ fn a_misspelt_option_of_a_drain_stops_a_first_run() {
 }
 
 #[test]
-fn a_setting_that_a_file_on_the_host_overrides_is_reported() {
+fn a_setting_that_a_file_on_the_host_overrides_is_refused() {
     for distribution in DISTRIBUTIONS {
         let mut project = Project::running(distribution, &["s1"], "");
         let dir = format!("{}.d", project.world().layout("s1").config_file);
@@ -67,9 +69,8 @@ fn a_setting_that_a_file_on_the_host_overrides_is_reported() {
         let local = (format!("{dir}/local.yaml"), file(Some("debug: false")));
         project.world().host("s1").files.extend([local, (dir, file(None))]);
         project.write(SITE, "config: {debug: true}");
-        project.options.check = true;
-        project.up().unwrap();
-        assert!(project.has_warning("local.yaml overrides `debug`"), "{distribution:?}");
+        let failure = project.try_up().unwrap_err();
+        assert!(failure.message.contains("local.yaml overrides `debug`"), "{failure:?}");
     }
 }
 
@@ -278,7 +279,7 @@ fn a_first_run_refuses_a_setting_beside_the_vars_of_its_group() {
 
 #[test]
 fn secrets_reach_neither_the_record_nor_the_plan() {
-    let site = "agent_token: hush1\nown: hush2\nservice_environment: {DB: hush3}\n\
+    let site = "agent_token: hush1\nown: hush2\nservice_environment: {DB_PASSWORD: hush3}\n\
         files: [{dest: /etc/a, content: hush4}]\ndrain_selector: \"{{ lookup('pipe', 'echo hush5') }}\"\n\
         snapshot: {s3: {bucket: b, access_key: hush6, secret_key: hush7, proxy: 'http://u:hush8@p'}}\n";
     let mut project = cluster(site);
