@@ -4,7 +4,9 @@ use k3sup_rs_ansible::inventory::HostMention;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_ops::membership::remove;
 
-use super::options::{DrainArgs, ReviewArgs, SafetySnapshotArgs, VerificationArgs};
+use super::options::{
+    DrainArgs, ReviewArgs, SafetySnapshotArgs, StrandedDataArgs, VerificationArgs,
+};
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 
@@ -42,14 +44,21 @@ pub(crate) struct Args {
     #[command(flatten)]
     safety: SafetySnapshotArgs,
     #[command(flatten)]
+    data: StrandedDataArgs,
+    #[command(flatten)]
     drain: DrainArgs,
 }
 
 /// Asks for confirmation, then removes the nodes.
 pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let names: Vec<&str> = args.nodes.iter().map(String::as_str).collect();
-    let context =
-        args.run.context_with(&[&args.review, &args.verification, &args.safety, &args.drain]);
+    let context = args.run.context_with(&[
+        &args.review,
+        &args.verification,
+        &args.safety,
+        &args.data,
+        &args.drain,
+    ]);
     let lines = remove(&context, &names).await?.inventory_lines;
     if lines.is_empty() {
         return Ok(());

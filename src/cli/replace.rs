@@ -4,7 +4,9 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_ops::Preflight;
 use k3sup_rs_ops::membership::{ReplaceRequest, Replacement, replace};
 
-use super::options::{DrainArgs, ReviewArgs, SafetySnapshotArgs, VerificationArgs};
+use super::options::{
+    DrainArgs, ReviewArgs, SafetySnapshotArgs, StrandedDataArgs, VerificationArgs,
+};
 use super::playbook::RunArgs;
 use super::remove::{REJOIN_WARNING, print_inventory_edit};
 
@@ -44,6 +46,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     safety: SafetySnapshotArgs,
     #[command(flatten)]
+    data: StrandedDataArgs,
+    #[command(flatten)]
     drain: DrainArgs,
 }
 
@@ -52,7 +56,13 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let preflight = Preflight { skip: args.skip_preflight, force: args.force };
     let request = ReplaceRequest { node: args.node, with: args.with, preflight };
     let outcome = replace(
-        &args.run.context_with(&[&args.review, &args.verification, &args.safety, &args.drain]),
+        &args.run.context_with(&[
+            &args.review,
+            &args.verification,
+            &args.safety,
+            &args.data,
+            &args.drain,
+        ]),
         &request,
     )
     .await?;

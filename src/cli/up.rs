@@ -7,7 +7,9 @@ use k3sup_rs_ops::up::{ClientCredentials, UpOutcome, up};
 use k3sup_rs_ops::{Preflight, kubernetes};
 
 use super::bundle;
-use super::options::{DrainForceArgs, ReviewArgs, SafetySnapshotArgs, VerificationArgs};
+use super::options::{
+    DrainForceArgs, ReviewArgs, SafetySnapshotArgs, StrandedDataArgs, VerificationArgs,
+};
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 
@@ -41,9 +43,8 @@ pub(crate) struct Args {
     /// Create an empty cluster in the place of an earlier one whose data no server has
     #[arg(long)]
     allow_empty_cluster: bool,
-    /// Apply an edit of the manifests although an application then starts without its files
-    #[arg(long)]
-    allow_empty_storage: bool,
+    #[command(flatten)]
+    data: StrandedDataArgs,
     /// Rename the cluster of this name to the inventory's `cluster_name`
     #[arg(long, value_name = "NAME", value_parser = super::options::cluster_name)]
     from_cluster: Option<String>,
@@ -61,10 +62,14 @@ pub(crate) struct Args {
 pub(crate) async fn run(mut args: Args) -> Result<(), Failure> {
     args.run.preflight = Preflight { skip: args.skip_preflight, force: args.force };
     args.run.quiet = args.quiet;
-    let mut context =
-        args.run.context_with(&[&args.review, &args.verification, &args.safety, &args.drain]);
+    let mut context = args.run.context_with(&[
+        &args.review,
+        &args.verification,
+        &args.safety,
+        &args.data,
+        &args.drain,
+    ]);
     context.options.allow_empty_cluster = args.allow_empty_cluster;
-    context.options.allow_empty_storage = args.allow_empty_storage;
     context.options.from_cluster = args.from_cluster;
     let UpOutcome { inventory, credentials } = up(&context).await?;
     if args.run.output != Format::Text || args.quiet {

@@ -9,6 +9,7 @@ mod k3s_ansible;
 mod kubeconfig;
 mod logs;
 mod options;
+mod os_upgrade;
 mod portability;
 mod preflight;
 mod project;

@@ -96,6 +96,9 @@ fn a_running_store_becomes_a_control_plane_that_the_inventory_owns() {
     assert!(check.contains("site: one") && !check.contains("hunter2"), "{check}");
     assert!(lab.up(&[]).contains("pods need real hosts"));
     assert!(lab.up(&[]).contains("nothing to change"));
+    let elsewhere = ["kubeconfig", "--print", "--server", "https://nat.example.com:6443"];
+    let printed = lab.ok([&elsewhere[..], &["-i", lab.inventory_path()]].concat());
+    assert!(printed.contains("tls-server-name: localhost"), "an address that is not certified");
     let stored = |key: &str| Store::of(&lab, &[1]).get(key, false).unwrap().unwrap();
     assert!(stored("/earlier").contains("data"));
     assert!(

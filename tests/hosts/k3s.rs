@@ -243,7 +243,7 @@ fn a_reinstalled_server_joins(fleet: &Fleet) {
 
 /// Checks that `reset` leaves no K3s process, mount, interface or file.
 fn leaves_nothing_running(fleet: &Fleet) {
-    fleet.ok("reset", &["--yes"]);
+    fleet.ok("reset", &["--yes", "--delete-snapshots"]);
     let look = "ls -d /var/lib/rancher /etc/rancher /root/.kube /usr/local/bin/k3s* /usr/local/bin/kubectl /run/k3s \
                 /var/lib/kubelet /etc/systemd/system/k3s* /etc/cni /var/lib/cni 2>/dev/null; \
                 ps -e -o comm= | grep -e k3s -e containerd; ip -br link | grep -e cni -e flannel; \

@@ -82,7 +82,7 @@ fn manual_real_k3s_restores_postgresql_with_its_dump() {
     cluster.ok("restore", &["--snapshot", "latest", "--yes"]);
     assert_rows(cluster, &rows);
 
-    cluster.ok("remove", &["agent1", "--yes", "--no-drain"]);
+    cluster.ok("remove", &["agent1", "--yes", "--no-drain", "--allow-stranded-data"]);
     cluster
         .fleet
         .on("agent1", "cd /var/lib/rancher/k3s; [ ! -e agent ] && ls storage/*_shop_db/dump.sql");

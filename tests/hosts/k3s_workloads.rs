@@ -144,7 +144,7 @@ fn manual_real_k3s_keeps_serving_while_an_agents_start_hangs() {
     cluster.stop_clients();
 }
 
-fn write_manifest(cluster: &Cluster, name: &str, object: &Json) {
+pub fn write_manifest(cluster: &Cluster, name: &str, object: &Json) {
     std::fs::create_dir_all(cluster.file("manifests")).unwrap();
     std::fs::write(cluster.file("manifests").join(name), format!("{object:#}")).unwrap();
 }

@@ -23,6 +23,7 @@ mod invariants;
 mod k3s;
 mod k3s_ansible;
 mod k3s_backup;
+mod k3s_defaults;
 mod k3s_faults;
 mod k3s_lifecycle;
 mod k3s_membership;

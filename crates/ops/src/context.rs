@@ -60,8 +60,8 @@ pub struct RunOptions {
     pub accept_inventory: bool,
     /// Applies a checkout of the inventory that reverts a commit which was applied.
     pub allow_older_checkout: bool,
-    /// Applies an edit of the manifests after which an application starts without its files.
-    pub allow_empty_storage: bool,
+    /// Continues although an application is then left without the files that it has now.
+    pub allow_stranded_data: bool,
     /// Lets `up` create an empty cluster in the place of one whose data no server has.
     pub allow_empty_cluster: bool,
     /// Makes a change that cannot be undone even if its safety snapshot fails.
@@ -98,7 +98,7 @@ impl RunOptions {
             search_paths: SharedSearchPaths::default(),
             accept_inventory: false,
             allow_older_checkout: false,
-            allow_empty_storage: false,
+            allow_stranded_data: false,
             allow_empty_cluster: false,
             allow_no_snapshot: false,
             delete_snapshots: false,

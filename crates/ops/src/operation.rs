@@ -25,7 +25,7 @@ pub(crate) fn envelope(
     let mut envelope = Envelope::new(spec, journal::new_run_id().0, inventory.clone());
     envelope.accepts_inventory = context.options.accept_inventory;
     envelope.allows_older_checkout = context.options.allow_older_checkout;
-    envelope.allows_empty_storage = context.options.allow_empty_storage;
+    envelope.allows_stranded_data = context.options.allow_stranded_data;
     envelope.allows_no_snapshot = context.options.allow_no_snapshot;
     envelope.allows_empty_cluster = context.options.allow_empty_cluster;
     envelope.keeps_changes = context.options.keep_changes;

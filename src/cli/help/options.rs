@@ -79,7 +79,7 @@ mod tests {
                 "skip-preflight",
                 "force",
                 "allow-empty-cluster",
-                "allow-empty-storage",
+                "allow-stranded-data",
                 "from-cluster",
                 "keep-changes",
                 "allow-no-snapshot",

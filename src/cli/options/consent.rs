@@ -50,3 +50,17 @@ impl SharedOptions for SafetySnapshotArgs {
         options.allow_no_snapshot = self.allow_no_snapshot;
     }
 }
+
+/// The options of the commands that may separate an application from its files.
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct StrandedDataArgs {
+    /// Continue although an application is then left without the files that it has now
+    #[arg(long)]
+    allow_stranded_data: bool,
+}
+
+impl SharedOptions for StrandedDataArgs {
+    fn apply(&self, options: &mut RunOptions) {
+        options.allow_stranded_data = self.allow_stranded_data;
+    }
+}

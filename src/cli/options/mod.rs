@@ -5,7 +5,7 @@ mod drain;
 mod inventory;
 mod values;
 
-pub(super) use consent::{ReviewArgs, SafetySnapshotArgs, VerificationArgs};
+pub(super) use consent::{ReviewArgs, SafetySnapshotArgs, StrandedDataArgs, VerificationArgs};
 pub(super) use drain::{DrainArgs, DrainForceArgs};
 pub(super) use inventory::InventoryArgs;
 use k3sup_rs_ops::RunOptions;

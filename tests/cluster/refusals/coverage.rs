@@ -87,7 +87,7 @@ const OTHERS: &[(&str, &[Reason])] = &[
     ("ops/src/snapshot/s3_checks.rs", &[NeedsAnotherCluster; 2]),
     ("ops/src/snapshot/selection.rs", &[FollowedIn("latest_never_stands_for_an_older_snapshot")]),
     ("ops/src/token/policy.rs", &[NeedsK3s, NeedsDamage]),
-    ("ops/src/volume/leaving.rs", &[NeedsPods]),
+    ("ops/src/volume/leaving.rs", &[FollowedIn("remove_leaves_the_files"), NeedsPods]),
     ("ops/src/volume/rehearsal.rs", &[NeedsPods]),
     ("ops/src/volume/restore.rs", &[FollowedIn("one_claim_is_restored")]),
     ("runner/src/envelope/agent_settings.rs", &[NeedsPods]),

@@ -51,7 +51,10 @@ pub fn remove_keeps_the_volumes(cluster: &mut Cluster) {
         mkdir /var/lib/k3sup/agent/backups; mount --bind /srv/volume /var/lib/k3sup/agent/backups";
     cluster.fleet.on("agent1", script);
 
-    let output = cluster.ok("remove", &["agent1", "--yes", "--no-drain", "-e", "{manifests: []}"]);
+    let output = cluster.ok(
+        "remove",
+        &["agent1", "--yes", "--no-drain", "--allow-stranded-data", "-e", "{manifests: []}"],
+    );
     assert!(cluster.kubectl("get deployments").contains("web"), "only `up` prunes");
     assert_eq!(cluster.fleet.on("agent1", "cat /srv/volume/table").trim(), "rows");
     assert!(output.contains("kept the mount /srv/my disk/k3sup/agent/backups"), "{output}");

@@ -414,7 +414,7 @@ fn remove_spares_a_claim_that_is_being_deleted(cluster: &mut Cluster) {
     apply(cluster, &[host_volume("doomed", "agent1", "/tmp/doomed"), claim, deployment]);
     cluster.wait_for_replicas("doomed -n shop", "1");
     cluster.kubectl("-n shop delete pvc doomed --wait=false");
-    let (code, output) = cluster.run("remove", &["agent1", "--yes"]);
+    let (code, output) = cluster.run("remove", &["agent1", "--yes", "--allow-stranded-data"]);
     assert!(code != Some(0) && output.contains("shop/doomed is being deleted"), "{output}");
     cluster.kubectl("-n shop delete deployment/doomed pvc/doomed pv/doomed");
 }
@@ -435,7 +435,9 @@ fn the_backup_of_a_node_without_a_host_is_restored_elsewhere(cluster: &mut Clust
 fn remove_leaves_the_files(cluster: &mut Cluster) {
     expect(cluster, "reset", 9, "its files are DELETED");
     cluster.kubectl("-n shop delete deployment/files");
-    expect(cluster, "remove agent1 --yes --no-drain", 0, "its files stay on that host");
+    let remove = "remove agent1 --yes --no-drain";
+    expect(cluster, remove, 6, "no node would have the files of shop/");
+    expect(cluster, &format!("{remove} --allow-stranded-data"), 0, "its files stay on that host");
     let left = cluster.fleet.on("agent1", "find /var/lib/k3sup /usr/local/bin -type f | sort");
     assert_eq!(left.trim(), format!("{FILES}/dump\n{FILES}/rows"));
 }

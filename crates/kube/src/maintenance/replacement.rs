@@ -120,3 +120,40 @@ async fn failing_pull(
         ),
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::future::BoxFuture;
+    use k3sup_rs_cluster::protocol::{ApiBody, ApiError, ApiRequest};
+    use serde_json::json;
+
+    use super::*;
+    use crate::Transport;
+    use crate::objects::samples::{node, pod};
+
+    /// An API server that cannot list the configurations of webhooks.
+    struct WithoutWebhooks;
+
+    impl Transport for WithoutWebhooks {
+        fn send(&self, request: ApiRequest) -> BoxFuture<'_, Result<ApiBody, ApiError>> {
+            let fails = request.path.contains("webhookconfigurations");
+            let list = ApiBody(json!({ "items": [] }).to_string());
+            Box::pin(async move { if fails { Err(ApiError::other("timeout")) } else { Ok(list) } })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_last_pod_stays_while_the_webhooks_are_unknown() {
+        let pods = vec![pod("policy-1", "a", Some("ReplicaSet"))];
+        let all = Surroundings {
+            nodes: ["a", "b"].map(node).into(),
+            neighbours: pods.clone(),
+            pods,
+            controllers: [("policy".to_owned(), json!({}))].into(),
+            ..Surroundings::default()
+        };
+        let client = Client::new(WithoutWebhooks);
+        let found = refusals(&client, &all, "a", &DrainOptions::default()).await;
+        assert!(format!("{found:?}").contains("cannot tell whether a webhook"), "{found:?}");
+    }
+}

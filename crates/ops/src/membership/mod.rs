@@ -284,6 +284,7 @@ pub(crate) fn refused(finding: &SafetyFinding) -> Failure {
 impl LeavingNode {
     /// Names the node's volumes, and spares them when it leaves.
     async fn announce_volumes(&mut self, context: &Context, fate: Fate) -> Result<(), Failure> {
+        let fate = if fate == Fate::Stranded && !self.reachable { Fate::Lost } else { fate };
         self.volume_paths =
             Box::pin(leaving::announce(context, &self.inventory, &[&self.name], fate)).await?;
         Ok(())

@@ -21,10 +21,12 @@ use crate::journal::now_unix_s;
 use crate::{Context, kubernetes, units};
 
 /// The effect of a command on a node's volumes.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
     /// The node leaves for good, and its host keeps the files.
     Stranded,
+    /// The same, for a host that cannot be reached, so that its applications have no files already.
+    Lost,
     /// A node of the same name follows.
     Inherited,
     /// The same, on another machine and while the old one is reachable.
@@ -33,7 +35,8 @@ pub(crate) enum Fate {
     Erased,
 }
 
-/// Warns about each volume on the hosts or nodes `names`, and returns their directories.
+/// Names each volume on the hosts or nodes `names`, and returns their directories. Refuses to leave an
+/// application without the files that it has now.
 pub(crate) async fn announce(
     context: &Context,
     inventory: &Inventory,
@@ -59,7 +62,7 @@ pub(crate) async fn announce(
         .volumes
         .retain(|volume| nodes.iter().flat_map(|it| &it.1).any(|it| it.name == volume.name));
     let list = report::survey(inventory, &connector, &placement, Evidence::Repositories).await;
-    let mut problems = list.problems;
+    let (mut problems, mut stranded) = (list.problems, Vec::new());
     for (host, volumes, node) in &nodes {
         let reports = list.volumes.iter().filter(|it| it.node.as_ref() == Some(node));
         let mut backups: Vec<_> = reports.filter_map(|it| it.last.clone()).collect();
@@ -79,7 +82,18 @@ pub(crate) async fn announce(
                 "warning: volume {} ({node}:{}): {effect}; {backup}",
                 volume.claim, volume.path
             ));
+            let stays_behind =
+                fate == Fate::Stranded || (fate == Fate::Moved && !is_restored(inventory, volume));
+            stranded.extend((stays_behind && !volume.is_released).then_some(&*volume.claim));
         }
+    }
+    if !stranded.is_empty() && !context.options.allow_stranded_data {
+        let message = format!("no node would have the files of {}", stranded.join(", "));
+        let relocate = Remedy::manual("move them to another node, or delete these claims");
+        return Err(Refusal::new(message, relocate.then_again())
+            .or(Remedy::again_with("--allow-stranded-data").to("leave them on the old host"))
+            .unchanged("no node was changed")
+            .into());
     }
     Ok(placement.volumes.into_iter().map(|it| it.path).collect())
 }
@@ -153,6 +167,10 @@ fn describe_backup(last: Option<&Backup>, problem: Option<&String>) -> String {
     }
 }
 
+fn is_restored(inventory: &Inventory, volume: &Volume) -> bool {
+    !volume.is_excluded && !volume.is_released && includes_files(inventory)
+}
+
 fn describe_effect(
     inventory: &Inventory,
     host: Option<&Host>,
@@ -160,9 +178,9 @@ fn describe_effect(
     fate: Fate,
     has_backup: bool,
 ) -> &'static str {
-    let is_restored = !volume.is_excluded && !volume.is_released && includes_files(inventory);
+    let is_restored = is_restored(inventory, volume);
     match fate {
-        Fate::Stranded => "its files stay on that host, where no pod can use them",
+        Fate::Stranded | Fate::Lost => "its files stay on that host, where no pod can use them",
         Fate::Moved if is_restored => "its files are backed up now, and restored on the new host",
         Fate::Inherited if has_backup && is_restored => {
             "its files stay on that host, and are restored if the new node lacks them"

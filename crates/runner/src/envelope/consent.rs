@@ -18,7 +18,7 @@ pub(super) enum Risk {
     /// A change that cannot be undone would have no snapshot before it.
     NoSnapshot,
     /// An application would start without the files that it has now.
-    EmptyStorage,
+    StrandedData,
 }
 
 impl Risk {
@@ -28,7 +28,7 @@ impl Risk {
             Self::OlderCheckout => envelope.allows_older_checkout,
             Self::EmptyCluster => envelope.allows_empty_cluster,
             Self::NoSnapshot => envelope.allows_no_snapshot,
-            Self::EmptyStorage => envelope.allows_empty_storage,
+            Self::StrandedData => envelope.allows_stranded_data,
         }
     }
 
@@ -38,7 +38,7 @@ impl Risk {
             Self::OlderCheckout => "Apply the older checkout?",
             Self::EmptyCluster => "Create an empty cluster?",
             Self::NoSnapshot => "Continue without a snapshot?",
-            Self::EmptyStorage => "Start it without its files?",
+            Self::StrandedData => "Start it without its files?",
         }
     }
 
@@ -49,8 +49,8 @@ impl Risk {
             Self::OlderCheckout => ("--allow-older-checkout", "you want to revert that commit"),
             Self::EmptyCluster => ("--allow-empty-cluster", "you want to start without the data"),
             Self::NoSnapshot => ("--allow-no-snapshot", "this command is the repair"),
-            Self::EmptyStorage => {
-                ("--allow-empty-storage", "it does not need the files, or you have copied them")
+            Self::StrandedData => {
+                ("--allow-stranded-data", "it does not need the files, or you have copied them")
             }
         };
         refusal.or(Remedy::again_with(option).when(condition)).nothing_changed().into()

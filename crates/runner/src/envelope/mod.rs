@@ -90,7 +90,7 @@ pub struct Envelope {
     /// Whether the user wants to revert a later commit of the inventory.
     pub allows_older_checkout: bool,
     /// Whether to apply an edit after which an application starts without its files.
-    pub allows_empty_storage: bool,
+    pub allows_stranded_data: bool,
     /// Whether the user wants an empty cluster in the place of one whose data no server has.
     pub allows_empty_cluster: bool,
     /// Whether a change may proceed if its safety snapshot fails.
@@ -153,7 +153,7 @@ impl Envelope {
             subject: None,
             accepts_inventory: false,
             allows_older_checkout: false,
-            allows_empty_storage: false,
+            allows_stranded_data: false,
             allows_empty_cluster: false,
             allows_no_snapshot: false,
             keeps_changes: false,

@@ -348,7 +348,7 @@ fn stop_at_lost_storage(
     let message = format!("an application would start without its files\n{}", edits.join("\n"));
     let remedy = Remedy::manual("correct the manifests").then_again();
     let refusal = Refusal::new(run.context.masker.mask(&message), remedy);
-    consent::require(run, envelope, Risk::EmptyStorage, refusal)
+    consent::require(run, envelope, Risk::StrandedData, refusal)
 }
 
 fn stop_at_older_checkout(

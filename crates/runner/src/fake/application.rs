@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use k3sup_rs_cluster::health::{Applications, ClusterObjects, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::{
-    ApiAction, ApiAnswer, ApiQuery, ConditionProblem, ConditionState, DrainObstacle,
+    ApiAction, ApiAnswer, ApiError, ApiQuery, ConditionProblem, ConditionState, DrainObstacle,
     DrainObstacles, KubeletRestart, MaintenancePlan, NodeEffect, NodeMetadata, ObjectChange,
     ObjectChangeKind, PodRejection,
 };
@@ -32,6 +32,8 @@ pub(crate) struct FakeApplication {
     pub(crate) pinned: BTreeSet<String>,
     /// Whether the API fails to list it for a check of the health.
     pub(crate) is_unreadable: bool,
+    /// Whether the API fails to list it with its rollouts.
+    pub(crate) has_unknown_rollouts: bool,
     /// Whether its pods are ready only at every third look, once a node has started.
     pub(crate) flaps_after_a_start: bool,
     pub(crate) is_flapping: bool,
@@ -92,6 +94,9 @@ impl FakeApplication {
     pub(super) fn answer(&self, query: &ApiQuery) -> Option<ApiAnswer> {
         Some(match query {
             ApiQuery::Workloads => ApiAnswer::Workloads(self.state()),
+            ApiQuery::Applications if self.has_unknown_rollouts => {
+                ApiAnswer::Response(Err(ApiError::other("the list has timed out")))
+            }
             ApiQuery::Applications => {
                 let applications =
                     Applications { workloads: self.state(), ..Applications::default() };

@@ -22,7 +22,7 @@ use futures::future::BoxFuture;
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 use k3sup_rs_cluster::protocol::{
     Change, ChangeResult, Facts, FileContent, HostError, HostErrorKind, HostHttpResponse, Inode,
-    LogPage, Output, PackageAction, PackageFacts, PathFacts, PathKind, Read, ReadResult,
+    LogPage, Nic, Output, PackageAction, PackageFacts, PathFacts, PathKind, Read, ReadResult,
     ServiceAction, ServiceFacts, StorePage, StoredSecrets,
 };
 use k3sup_rs_ssh::{RemoteError, Session};
@@ -92,6 +92,8 @@ pub(super) struct FakeHost {
     pub(super) role: Option<Role>,
     /// The system facts of a real host. If `None`, this is a lab host.
     pub(super) system: Option<Facts>,
+    /// Its interfaces, besides those of `system`.
+    pub(super) nics: Vec<Nic>,
     pub(super) unreachable: bool,
     /// Whether privilege escalation fails on this host.
     pub(super) refuses_become: bool,
@@ -446,6 +448,8 @@ fn not_found(path: &str) -> HostError {
 }
 
 fn facts(name: &str, host: &FakeHost) -> Facts {
+    let mut system = host.system.clone().unwrap_or_default();
+    system.machine.nics.extend_from_slice(&host.nics);
     Facts {
         hostname: name.to_owned(),
         architecture: "x86_64".to_owned(),
@@ -455,7 +459,7 @@ fn facts(name: &str, host: &FakeHost) -> Facts {
         executor_path: "/run/executor".to_owned(),
         executor_sha256: hex::encode(Sha256::digest(b"executor")),
         is_root: true,
-        ..host.system.clone().unwrap_or_default()
+        ..system
     }
 }
 

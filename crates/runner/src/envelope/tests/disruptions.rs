@@ -1,5 +1,7 @@
 //! Tests of the driver: every kind of disruption meets every fault, on both distributions.
 
+use k3sup_rs_cluster::protocol::{Nic, NicAddress};
+
 use super::transactions::{SETTING, serving};
 use super::*;
 use crate::fake::crash_points;
@@ -589,4 +591,19 @@ fn agents_restart_after_the_servers_for_a_setting_that_they_fetch() {
         assert_eq!(project.screen.plan.last().unwrap().ends_with("a1"), restarts_agent, "{edit}");
         assert!(!project.up().unwrap().changed, "{edit}");
     }
+}
+
+#[test]
+fn unreadable_applications_are_neither_deployed_nor_without_node_ports() {
+    let mut project = serving(Distribution::K3s, &["s1", "s2"]);
+    project.write(SITE, "manifests_timeout: 0");
+    project.up().unwrap();
+    project.world().application.as_mut().unwrap().has_unknown_rollouts = true;
+    let failure = project.try_up().unwrap_err();
+    assert!(failure.message.contains("the list has timed out"), "{failure:?}");
+
+    let address = NicAddress { address: [10, 0, 0, 1].into(), prefix: 24, broadcast: None };
+    project.world().host("s1").nics.push(Nic { addresses: vec![address], ..Nic::default() });
+    project.write(SITE, "config: {kube-proxy-arg: [nodeport-addresses=192.0.2.0/24]}");
+    project.assert_refused("the node ports of s1 would close");
 }

@@ -29,3 +29,13 @@ fn a_file_may_be_public_although_another_has_a_secret() {
     assert_eq!(mode(&project, "etc/login"), 0o600);
     assert!(project.has_warning("would contain a secret"), "{:?}", project.screen.warnings);
 }
+
+#[test]
+fn k3s_gets_no_ciphertext_as_a_manifest() {
+    let mut project = Project::new(Distribution::K3s, &["s1"]);
+    project.write("db.yaml", "kind: Secret\nstringData: {a: 'ENC[AES256_GCM,data:a]'}\nsops:\n");
+    project.write(SITE, "extra_manifests: [db.yaml]");
+    let failure = project.up().unwrap_err();
+    assert!(failure.message.contains("db.yaml is encrypted with SOPS"), "{failure:?}");
+    assert_eq!(project.world().changes, 0);
+}

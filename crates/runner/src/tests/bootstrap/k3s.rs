@@ -68,7 +68,7 @@ impl K3sCluster {
     fn changes(&self) -> usize {
         let world = self.stage.world.lock();
         let queries = world.ran.iter().filter(|(_, argv)| argv.iter().any(|it| it == "status"));
-        world.changes - queries.count()
+        usize::try_from(world.changes).unwrap() - queries.count()
     }
 
     fn reinstall(&self, name: &str) {
