@@ -49,11 +49,17 @@
       failed_when: false
       no_log: true
       when: key_comparison is skipped or key_comparison.stdout | k3sup.encryption_state in ['prepared', 'encrypted']
+    # A release without this request has no other way to save them, and its restore must still end.
     - name: Require the encryption keys in the datastore
       fail:
+        msg: K3s on {{ inventory_hostname }} refused to save its encryption keys to the datastore, so new snapshots may lack them
+      when: saves_restored_keys and bootstrap_saved.status | default(0) >= 500
+    - name: Warn that the encryption keys were not saved
+      debug:
         msg: >-
-          K3s on {{ inventory_hostname }} did not save its encryption keys to the datastore, so new snapshots and the
-          other servers may lack them. Continue with `k3sup-rs restore --resume`
+          warning: K3s on {{ inventory_hostname }} did not save its encryption keys to the datastore. If the restored
+          snapshot is from before Secrets were encrypted, new snapshots and new servers lack the keys until you run:
+          k3sup-rs secrets-encrypt rotate-keys
       when: saves_restored_keys and not bootstrap_saved.changed
     - name: Warn that the agent token was not saved
       debug:
