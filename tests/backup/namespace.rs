@@ -82,18 +82,20 @@ fn taken_addresses_are_replaced(lab: &Lab, restore: &str) {
 }
 
 fn an_interrupted_copy_is_completed(lab: &Lab, restore: &str) {
-    let copy = format!("{restore} --into copy");
+    let inert = format!("{restore} --into inert --only deployments,widgets");
+    lab.exits(0, &inert);
+    let replicas = "-n inert get deploy -o jsonpath={.items[0].spec.replicas}";
+    assert_eq!([lab.kubectl(replicas), lab.kubectl("-n inert get widgets -o name")], ["0", ""]);
+    lab.exits(0, &format!("{inert} --live --overwrite"));
+    assert_ne!(lab.kubectl(replicas), "0");
+
+    let copy = format!("{restore} --into copy --live");
     let args: Vec<_> = copy.split(' ').chain(["-i", lab.inventory_path()]).collect();
     lab.killed_at_step(&args, 8);
     lab.exits(0, &copy);
     let unfinished =
         "get ns,secrets,cm,sa,deploy,widgets -A -l k3sup-rs/restore-unfinished -o name";
     assert_eq!(lab.kubectl(unfinished), "");
-    let replicas = "-n copy get deploy -o jsonpath={.items[0].spec.replicas}";
-    assert_eq!(lab.kubectl(replicas), "0");
-    assert_eq!(lab.kubectl("-n copy get widgets -o name"), "");
-    lab.exits(0, &format!("{copy} --live --overwrite --only deployments,widgets,secrets"));
-    assert_ne!(lab.kubectl(replicas), "0");
     let owner = &lab.get("-n copy secret generated")["metadata"]["ownerReferences"][0];
     assert_eq!(owner["uid"], lab.get("-n copy widget big")["metadata"]["uid"]);
     let subjects = &lab.get("-n copy rolebinding reader")["subjects"];

@@ -45,7 +45,7 @@ fn wrong_keys_are_reported_and_the_upload_follows_their_correction() {
     expect(&lab, "up --force", 0, "keep a copy of");
     expect(&lab, "doctor", 1, "S3 refuses the keys");
     wait_for("the status", || run(&lab, "status").contains("S3 refuses the keys").then_some(()));
-    expect(&lab, "snapshot save", 0, "server:s3");
+    expect(&lab, "snapshot save", 2, "server:s3");
     lab.replace_in_inventory("bucket: b", "bucket: b, session_token: valid");
     lab.up(&[]);
     let object = wait_for("the upload", || s3.snapshots().pop());

@@ -207,8 +207,21 @@ fn a_drop_in_cannot_override_the_plan() {
     std::fs::write(&drop_in, "etcd-snapshot-retention: 1\n").unwrap();
     lab.up(&[]);
     lab.add_vars("    snapshot: {retention: 60}\n");
-    let refusal = lab.refused("up", &["--yes"], 6);
+    let refusal = lab.refused("up", &[], 6);
     assert!(refusal.contains("mine.yaml overrides `etcd-snapshot-retention`"), "{refusal}");
     std::fs::remove_file(drop_in).unwrap();
     lab.up(&[]);
+}
+
+#[test]
+fn a_diff_hides_credentials_from_the_environment_and_from_files() {
+    let lab = Lab::new(1, 0);
+    std::fs::write(lab.dir.path().join("api.token"), "hunter1").unwrap();
+    lab.add_vars(
+        "    files:\n    - {dest: /etc/api.token, src: api.token}\n    \
+         - {dest: /etc/app.conf, content: \"login {{ lookup('env', 'DB_PASSWORD') }} now\"}\n",
+    );
+    let mut check = lab.command(lab.args("up", &["--check", "--diff"]));
+    let printed = shown(&check.env("DB_PASSWORD", "hunter2").output().unwrap());
+    assert!(printed.contains("+login ******** now") && !printed.contains("hunter"), "{printed}");
 }

@@ -306,7 +306,7 @@ fn a_bundle_brings_a_snapshot_to_another_server_with_its_token() {
 
     let list = listed(&lab);
     let name = name_of(&list[0]);
-    snapshot_ok(&lab, &["rm", &name, "--yes"]);
+    snapshot_ok(&lab, &["rm", &name, "--yes", "--allow-no-snapshot"]);
     assert!(listed(&lab).is_empty());
     std::fs::remove_file(lab.bundle().join("token")).unwrap();
     let pushed = snapshot_ok(&lab, &[&["push", "backup.age"], &key[..]].concat());

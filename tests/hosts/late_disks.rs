@@ -69,6 +69,8 @@ fn boot_without_disks(attach: &str, source: &str) -> Fleet {
         let log = fleet.on(HOST, "journalctl -q -b -u k3sup");
         log.contains("/var/lib/k3sup is not mounted").then_some(())
     });
+    let reset = fleet.run(&["reset", "--yes", "-i", &fleet.inventory()]);
+    assert!(shown(&reset).contains("the data on that disk would stay"), "{}", shown(&reset));
     assert_eq!(fleet.on(HOST, "ls -A /var/lib/k3sup"), "");
     fleet.on(HOST, "mv /srv/data-unplugged /srv/data");
     fleet.wait_ready(1);

@@ -15,7 +15,7 @@ use k3sup_rs_node::node::wire::WireSecret;
 use crate::support::k3s::{lab, state};
 use crate::support::s3::S3;
 use crate::support::seed::{Random, max_kills};
-use crate::support::{Lab, wait_for};
+use crate::support::{Lab, shown, wait_for};
 
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
@@ -45,7 +45,8 @@ fn assert_healthy(lab: &Lab, nodes: usize) {
         assert!(!data(lab, server).join("server/fence.json").exists(), "{server} is fenced");
         let unit = lab.host_dir(server).join("etc/systemd/system/k3s.service.d");
         let drop_ins = std::fs::read_dir(unit).unwrap().map(|entry| entry.unwrap().file_name());
-        assert_eq!(drop_ins.collect::<Vec<_>>(), ["k3sup-restarts.conf"], "{server}");
+        let drop_ins: Vec<_> = drop_ins.filter(|name| name != "k3sup-passwd.conf").collect();
+        assert_eq!(drop_ins, ["k3sup-restarts.conf"], "{server}");
         let settings = lab.host_dir(server).join("etc/rancher/k3s/config.yaml.d/bootstrap.yaml");
         let settings = std::fs::read_to_string(settings).unwrap();
         assert!(
@@ -134,7 +135,8 @@ fn a_rollback_is_refused_once_another_server_has_joined() {
 
 /// Takes a snapshot on a server and copies it to the test's directory.
 fn snapshot(lab: &Lab, name: &str) -> PathBuf {
-    let printed = lab.ok(["snapshot", "save", "-i", lab.inventory_path(), "--name", name]);
+    // Some labs name a bucket that does not exist, so that the command fails after the local copy.
+    let printed = shown(&lab.run(["snapshot", "save", "-i", lab.inventory_path(), "--name", name]));
     let name = printed.split_whitespace().find(|word| word.starts_with(name)).unwrap();
     let file = lab.dir.path().join(name);
     let from = data(lab, "server1").join("server/db/snapshots").join(name);

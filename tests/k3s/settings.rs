@@ -23,7 +23,7 @@ fn encrypt<'a>(lab: &'a Lab, subcommand: &'a str) -> [&'a str; 5] {
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn secrets_are_encrypted_in_a_cluster_that_runs_and_get_new_keys() {
-    let lab = k3s::lab(3, 0, "");
+    let lab = k3s::lab(3, 0, "    config: {secrets-encryption: false}\n");
     lab.up(&[]);
     assert_eq!(encryption(&lab)["enable"], Value::Null);
     let rotate = lab.run(encrypt(&lab, "rotate-keys"));
@@ -33,7 +33,7 @@ fn secrets_are_encrypted_in_a_cluster_that_runs_and_get_new_keys() {
     assert!(shown(&early).contains("`secrets-encryption: true`"), "{}", shown(&early));
 
     // With `up`, each server would generate its own key.
-    lab.add_vars("    config: {secrets-encryption: true}\n");
+    lab.replace_in_inventory("secrets-encryption: false", "secrets-encryption: true");
     let up = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(up.status.code(), Some(2), "{}", shown(&up));
     assert!(shown(&up).contains("secrets-encrypt enable"), "{}", shown(&up));

@@ -58,7 +58,7 @@ fn wait_until_healthy(lab: &Lab) {
     });
 }
 
-/// Asserts that every server accepts `new` and rejects `old`, that the hosts' token files contain
+/// Asserts that every server accepts `new` and rejects `old`, that only the servers' token files contain
 /// `new`, and that `up` changes nothing.
 #[track_caller]
 fn assert_token_rotated(lab: &Lab, new: &str, old: &str) {
@@ -70,7 +70,8 @@ fn assert_token_rotated(lab: &Lab, new: &str, old: &str) {
     for host in HOSTS {
         let file = lab.host_dir(host).join("etc/rancher/k3s/token");
         let text = std::fs::read_to_string(file).unwrap();
-        assert_eq!(Token::parse(&text).unwrap().password.expose(), new, "{host}");
+        let password = Token::parse(&text).unwrap().password;
+        assert_eq!(password.expose() == new, host != "agent1", "{host}");
     }
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), HOSTS.len(), "{again}");

@@ -151,7 +151,7 @@ pub(super) fn claims_and_the_releases_of_others_are_kept(lab: &Lab) {
     assert_eq!(colour(lab, "theirs"), "red");
     // `helm uninstall` ignores this annotation unless the chart has it.
     kubectl(lab, "-n charts annotate pvc db helm.sh/resource-policy=keep");
-    let output = up(lab, &chart("theirs", "adopt: true"), &[], 0);
+    let output = up(lab, &chart("theirs", "adopt: true, values: {colour: blue}"), &[], 0);
     assert_contains(&output, "is kept: deleting it would delete PersistentVolumeClaim charts/db");
     assert_contains(&up(lab, "charts: []", &[], 0), "it existed before the inventory named it");
     assert_eq!(colour(lab, "theirs"), "blue");

@@ -22,8 +22,10 @@ pub async fn reset(context: &Context) -> Result<(), Failure> {
         |limit| format!("the hosts that match `{limit}`"),
     );
     let cluster = context.options.from_cluster.as_ref().unwrap_or(&inventory.cluster_name);
-    let question =
-        format!("Stop the nodes of cluster {cluster} on {targets} and remove ALL THEIR DATA?");
+    let snapshots = if context.options.delete_snapshots { "including" } else { "except" };
+    let question = format!(
+        "Stop the nodes of cluster {cluster} on {targets} and remove ALL THEIR DATA, {snapshots} snapshots?"
+    );
     // Resetting all nodes ends the cluster on purpose, so there is no quorum to protect.
     let selected =
         context.options.limit.as_deref().map(|it| inventory.select(it).unwrap_or_default());

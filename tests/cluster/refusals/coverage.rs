@@ -122,6 +122,7 @@ const OTHERS: &[(&str, &[Reason])] = &[
         ],
     ),
     ("runner/src/envelope/recording.rs", &[FollowedIn("a_removal_waits_for_its_snapshot")]),
+    ("runner/src/envelope/missing_disks.rs", &[NeedsDamage]),
     (
         "runner/src/envelope/review.rs",
         &[

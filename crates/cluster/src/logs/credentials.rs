@@ -6,8 +6,7 @@ use k3sup_rs_core::secret::MASK;
 use regex::{Captures, Regex, regex};
 
 /// The endings of the names of secret settings.
-const NAME: &str =
-    "(?i-u:token|passw(?:or)?d|passphrase|secret[-_]?(?:access[-_]?)?key|client[-_]?secret)";
+const NAME: &str = "(?i-u:token|passw(?:or)?d|passphrase|secret[-_]?(?:access[-_]?)?key|client[-_]?secret|api[-_]?key)";
 
 /// Each pattern matches a credential, after a first group that is kept. So is a second group.
 static PATTERNS: LazyLock<Vec<Regex>> = LazyLock::new(|| {
@@ -17,6 +16,8 @@ static PATTERNS: LazyLock<Vec<Regex>> = LazyLock::new(|| {
         r"(?-u)()eyJ[\w-]{8,}\.[\w-]{8,}\.[\w-]*",
         r"(?i-u)(bearer |authorization[[:punct:] ]{1,6}basic )[\w+/.~=-]{16,}",
         r"(?s)(-----BEGIN [A-Z ]*PRIVATE KEY-----).+?(-----END|$)",
+        // A login in the configuration of a container registry.
+        r#"("auth"\s?:\s?")[^"\n]+"#,
         // A line of a PEM block.
         r"^()(?:[A-Za-z0-9+/]{64}|[A-Za-z0-9+/]{10,63}==?)$",
         &format!(r#"({NAME}(?:\\?"\s?:\s?|=|: )\\?["'])[^"'\\\n]+"#),
@@ -33,6 +34,12 @@ pub fn mask_credentials(text: &str) -> String {
     let mask =
         |text: String, pattern: &Regex| pattern.replace_all(&text, &replacement).into_owned();
     PATTERNS.iter().fold(mask_url_passwords(text), mask)
+}
+
+/// Returns whether a setting or an environment variable of this `name` holds a credential.
+pub fn is_credential_name(name: &str) -> bool {
+    static ENDING: LazyLock<Option<Regex>> = LazyLock::new(|| Regex::new(&format!("{NAME}$")).ok());
+    ENDING.as_ref().is_some_and(|ending| ending.is_match(name))
 }
 
 /// Returns `text` without the passwords in its URLs. One with a slash differs from a port and a path
@@ -73,6 +80,7 @@ mod tests {
             (r#"{"password":"%","user":"u"}"#, "two words"),
             (r#"msg="token=\"%\" used""#, "hunter"),
             ("AWS_SECRET_ACCESS_KEY=% set", "a/b+c"),
+            (r#"{"auths":{"r":{"auth":"%"}}}"#, "bWU6cHc="),
             ("k3s agent --token % --debug", "hunter22"),
         ] {
             assert_eq!(mask_credentials(&context.replace('%', secret)), context.replace('%', MASK));

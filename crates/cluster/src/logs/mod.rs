@@ -7,5 +7,7 @@ mod time;
 pub use components::{
     CONTAINERD, NODE, SHARED_CODE, component_named_in, containerd_log, node_writer,
 };
-pub use credentials::{mask_configuration, mask_credentials, mask_url_passwords};
+pub use credentials::{
+    is_credential_name, mask_configuration, mask_credentials, mask_url_passwords,
+};
 pub use time::time_of;

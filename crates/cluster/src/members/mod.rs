@@ -52,7 +52,7 @@ pub fn removal_impact(view: &ClusterView, node: &str) -> Result<RemovalImpact, S
         let message = format!("{node} is the only server: the cluster would end");
         let remedy = Remedy::manual("add that host as a server")
             .then(Remedy::up())
-            .then_again()
+            .then(Remedy::run(&format!("remove {node}")))
             .to("move it to another host")
             .or(Remedy::run("reset").when("the cluster is to end"));
         return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(remedy));

@@ -1,5 +1,6 @@
 //! Prepares objects for comparison and for diffs.
 
+use k3sup_rs_cluster::logs::is_credential_name;
 use k3sup_rs_core::secret::MASK;
 use serde_json::Value as Json;
 
@@ -40,6 +41,33 @@ pub fn mask_secret(object: &mut Json, earlier: Option<&Json>) {
     }
 }
 
+/// Masks the values of the environment variables in `part` that are named like credentials. The API server
+/// limits the depth.
+fn mask_variables(part: &mut Json, earlier: Option<&Json>) {
+    let is_credential = part.get("name").and_then(Json::as_str).is_some_and(is_credential_name);
+    match part {
+        Json::Object(fields) => {
+            for (key, value) in fields {
+                let old = earlier.and_then(|it| it.get(key));
+                if is_credential && key == "value" {
+                    let is_changed = old.is_some_and(|old| old != value);
+                    *value = [MASK, if is_changed { " (changed)" } else { "" }].concat().into();
+                } else {
+                    mask_variables(value, old);
+                }
+            }
+        }
+        Json::Array(items) => {
+            let old_items = earlier.and_then(Json::as_array).map_or(&[][..], Vec::as_slice);
+            for item in items {
+                let old = old_items.iter().find(|old| old.get("name") == item.get("name"));
+                mask_variables(item, old);
+            }
+        }
+        _ => {}
+    }
+}
+
 /// Returns `object` as YAML with sorted keys, as kubectl prints it.
 pub fn to_yaml(object: &Json) -> String {
     let mut object = object.clone();
@@ -63,6 +91,7 @@ pub(super) fn sides(
         }
         let mut object = comparable(object);
         mask_secret(&mut object, earlier);
+        mask_variables(&mut object, earlier);
         to_yaml(&object)
     };
     (before.map(|object| show(object, None)), after.map(|object| show(object, before)))
@@ -73,6 +102,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_diff_hides_only_the_variables_that_are_credentials() {
+        let pod = |password: &str| {
+            let variables = [("TZ", "UTC"), ("DB_PASSWORD", password)];
+            json!({ "env": variables.map(|(name, value)| json!({ "name": name, "value": value })) })
+        };
+        let (before, after) = sides(Some(&pod("hunter1")), Some(&pod("hunter2")), false);
+        let (before, after) = (before.unwrap(), after.unwrap());
+        assert!(after.contains("UTC") && after.contains("(changed)"), "{after}");
+        assert!(!(before + &after).contains("hunter"), "{after}");
+    }
 
     #[test]
     fn a_diff_shows_which_keys_of_a_secret_change_but_no_value() {

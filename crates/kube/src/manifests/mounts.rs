@@ -10,24 +10,52 @@ use super::{items, text};
 use crate::objects::HostPath;
 use crate::workloads::placement::other_place_for_data;
 
-/// Describes a directory of a container that an edit of its workload fills from another place.
+/// Describes a directory of a container that an edit of its workload fills from another place, or not at all.
 pub(super) fn other_source(live: &Json, next: &Json) -> Option<Consequence> {
-    let later = sources(next);
-    sources(live).into_iter().find_map(|(place @ (_, path), old)| {
-        let (old, (_, new)) = (old?, later.iter().find(|(other, _)| *other == place)?);
-        let new = new.as_deref().unwrap_or("a volume without its data");
-        (new != old).then(|| Consequence {
-            effect: format!(
-                "its new pods get the files of {path} from {new}, and no longer from {old}"
-            ),
-            remedy: Remedy::manual("undo that edit, or copy the files first")
-                .when("they need the present files"),
-        })
+    let later = mounts(next);
+    mounts(live).into_iter().find_map(|Mount { container, path, volume, source }| {
+        let old = source?;
+        // A container may be renamed, or removed with its mounts.
+        let is_kept = containers(next).iter().any(|it| text(it, "/name") == container);
+        let mut successors = later.iter().filter(|it| !is_kept || it.container == container);
+        let effect = match successors.find(|it| it.path == path) {
+            Some(new) if new.source.as_ref() == Some(&old) => return None,
+            Some(new) => {
+                let new = new.source.as_deref().unwrap_or("a volume without its data");
+                format!("its new pods get the files of {path} from {new}, and no longer from {old}")
+            }
+            // Who wants to drop the files also drops their volume.
+            None if is_kept && has_volume(next, volume) => {
+                format!("its new pods no longer have the files of {old} in {path}")
+            }
+            None => return None,
+        };
+        let remedy = Remedy::manual("undo that edit, or copy the files first");
+        Some(Consequence { effect, remedy: remedy.when("they need the present files") })
     })
 }
 
-/// Returns the container and the path of each mount of `workload`, with its source if that can hold data.
-fn sources(workload: &Json) -> Vec<((&str, &str), Option<String>)> {
+/// An entry of `volumeMounts`.
+struct Mount<'a> {
+    container: &'a str,
+    path: &'a str,
+    volume: &'a str,
+    /// The origin of its files, if that can hold data.
+    source: Option<String>,
+}
+
+fn containers(workload: &Json) -> &[Json] {
+    items(workload, "/spec/template/spec/containers")
+}
+
+fn has_volume(workload: &Json, name: &str) -> bool {
+    items(workload, "/spec/template/spec/volumes").iter().any(|it| text(it, "/name") == name)
+        || items(workload, "/spec/volumeClaimTemplates")
+            .iter()
+            .any(|it| text(it, "/metadata/name") == name)
+}
+
+fn mounts(workload: &Json) -> Vec<Mount<'_>> {
     let volumes = items(workload, "/spec/template/spec/volumes");
     let source = |mount: &Json| {
         let name = text(mount, "/name");
@@ -50,11 +78,13 @@ fn sources(workload: &Json) -> Vec<((&str, &str), Option<String>)> {
         })
     };
     let mut all = Vec::new();
-    for container in items(workload, "/spec/template/spec/containers") {
-        let mounts = items(container, "/volumeMounts").iter();
-        all.extend(
-            mounts.map(|it| ((text(container, "/name"), text(it, "/mountPath")), source(it))),
-        );
+    for container in containers(workload) {
+        all.extend(items(container, "/volumeMounts").iter().map(|mount| Mount {
+            container: text(container, "/name"),
+            path: text(mount, "/mountPath").trim_end_matches('/'),
+            volume: text(mount, "/name"),
+            source: source(mount),
+        }));
     }
     all
 }
@@ -106,6 +136,27 @@ mod tests {
         ] {
             let (live, next) = (workload(live, ""), workload(next, part));
             assert_eq!(other_source(&live, &next).is_some(), expected, "{live} {next}");
+        }
+    }
+
+    #[test]
+    fn a_mount_is_lost_unless_its_volume_or_container_goes_too() {
+        let workload = |container: &str, path: Option<&str>, has_claim: bool| {
+            let mounts = Vec::from_iter(path.map(|it| json!({ "name": "d", "mountPath": it })));
+            let claim = json!({ "name": "d", "persistentVolumeClaim": { "claimName": "c" } });
+            let containers = json!([{ "name": container, "volumeMounts": mounts }]);
+            let volumes = Vec::from_iter(has_claim.then_some(claim));
+            json!({ "spec": { "template": { "spec": { "containers": containers, "volumes": volumes } } } })
+        };
+        let live = workload("app", Some("/data"), true);
+        for (next, expected) in [
+            (workload("app", None, true), true),
+            (workload("app", Some("/dta"), true), true),
+            (workload("app", Some("/data/"), true), false),
+            (workload("app", None, false), false),
+            (workload("web", Some("/data"), true), false),
+        ] {
+            assert_eq!(other_source(&live, &next).is_some(), expected, "{next}");
         }
     }
 

@@ -319,7 +319,7 @@ async fn find_snapshot(
     if let Some(other) = lineage.alternative(newest, &views).filter(|_| requested_name == "latest")
     {
         let doubt = format!(
-            "S3 has snapshots of several clusters, such as a drill: the newest are {} of {}, and {} of {}",
+            "S3 has snapshots of several clusters, such as a drill, or one from before and after a restore: the newest are {} of {}, and {} of {}",
             newest.name, newest.cluster_id, other.name, other.cluster_id
         );
         require_latest(&newest.name, &[doubt])?;

@@ -14,10 +14,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use chrono::{DateTime, FixedOffset, Local, Utc};
 use k3sup_rs_ansible::config::Config;
-use k3sup_rs_ansible::inventory::secret_texts;
+use k3sup_rs_ansible::inventory::{is_secret_name, secret_texts};
 use k3sup_rs_ansible::template::{
     InputTrace, LookupContext, PathMetadata, PluginKind, UrlLookupRequest, UrlTransport,
 };
+use k3sup_rs_cluster::logs::is_credential_name;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault::Vault;
 use parking_lot::Mutex;
@@ -226,7 +227,11 @@ impl LookupContext for ControlMachine {
     }
 
     fn environment(&self, name: &str) -> Option<String> {
-        std::env::var(name).ok()
+        let value = std::env::var(name).ok()?;
+        if is_secret_name(name) || is_credential_name(name) {
+            self.add_plaintext(&format!("${name}"), &Secret::new(&*value));
+        }
+        Some(value)
     }
 
     fn run(&self, command: &str) -> Result<String, String> {

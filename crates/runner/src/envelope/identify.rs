@@ -224,6 +224,9 @@ pub(super) async fn admit(
     }
     envelope.state.lock().observed = observation.clone();
     let (comparison, strangers) = judge(run, envelope, &observation)?;
+    if envelope.spec.identity == IdentityPolicy::Erases {
+        super::missing_disks::refuse(run).await?;
+    }
     let (history, digest_key) = observation.history();
     let mut others = unfinished::find(run, &history);
     others.retain(|it| match it.spec.resume {

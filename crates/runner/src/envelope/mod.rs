@@ -27,6 +27,7 @@ mod identify;
 mod identity;
 mod inspect;
 mod lost_data;
+mod missing_disks;
 mod observation;
 mod plan;
 pub(crate) mod progress;

@@ -9,6 +9,7 @@ use k3sup_rs_ansible::template::Var;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::RunState as _;
+use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::json;
 
 use super::applied::{AppliedRecord, Difference, DigestKey, Input, Slip, SlipSearch, Target};
@@ -77,7 +78,7 @@ pub(super) async fn review(
         super::goal::stale_addresses::plan(run, applications, &mut plan);
     }
     add_effects(run, &mut plan);
-    let lost_retention = add_expiry(run, &mut plan).await;
+    let lost_retention = [add_expiry(run, &mut plan).await, add_s3_expiry(run, &mut plan)];
     if playbook.is_some() {
         warn_about_rendered_settings(run, envelope, &plan, previous.hosts.is_empty());
     }
@@ -93,7 +94,7 @@ pub(super) async fn review(
         run.context.sinks.lock().report.plan(&plan);
     }
     let mut slips = find_slips(run, &difference, losses, plan.is_destructive, target);
-    slips.extend(lost_retention);
+    slips.extend(lost_retention.into_iter().flatten());
     stop_at_slips(run, envelope, &slips, &previous)?;
     stop_at_lost_storage(run, envelope, &lost_storage)?;
     let (nodes, others): (Vec<_>, Vec<_>) =
@@ -259,9 +260,30 @@ async fn add_expiry(run: &mut Run<'_>, plan: &mut ChangePlan) -> Option<Slip> {
         1 => "deletes 1 snapshot".to_owned(),
         count => format!("deletes {count} snapshots"),
     };
+    let slip = expire(change, effect);
+    (!is_chosen).then_some(slip)
+}
+
+/// Like [`add_expiry`], for S3.
+fn add_s3_expiry(run: &Run<'_>, plan: &mut ChangePlan) -> Option<Slip> {
+    const KEPT: &str = "(config | default({}))['etcd-s3-retention'] | default(snapshot.s3.retention) \
+        | default(k3sup_setting('snapshot.retention')) if snapshot.s3 is defined else ''";
+    let names = ["snapshot.s3.retention", "config.etcd-s3-retention"];
+    let is_retention = |change: &SettingChange| names.contains(&change.name.as_str());
+    let is_chosen = plan.settings.iter().any(|it| is_retention(it) && it.after.is_some());
+    let change = plan.settings.iter_mut().find(|it| is_retention(it) && it.before.is_some())?;
+    let server = run.hosts.iter().find(|host| host.is_server())?;
+    let kept: usize = eval_host_var(&run.context.engine, &server.fleet.vars, KEPT)?.parse().ok()?;
+    let is_lower = kept < change.before.as_ref()?.parse().ok()?;
+    let effect = format!("deletes all but {kept} snapshots of each server from S3");
+    is_lower.then(|| expire(change, effect)).filter(|_| !is_chosen)
+}
+
+/// Gives a retention its `effect`, and returns the slip that its removal would be.
+fn expire(change: &mut SettingChange, effect: String) -> Slip {
     let message = format!("`{}` is gone, and the value that applies now {effect}", change.name);
     change.effect = Some(effect);
-    (!is_chosen).then_some(Slip { message, hint: "set the number of snapshots to keep" })
+    Slip { message, hint: "set the number of snapshots to keep" }
 }
 
 fn add_effects(run: &Run<'_>, plan: &mut ChangePlan) {

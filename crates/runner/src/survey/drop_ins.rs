@@ -157,7 +157,44 @@ pub(super) fn overridden_changes(
     let files: Vec<_> =
         paths.into_iter().filter_map(|path| Some((reader.text(&path)?, path))).collect();
     found.extend(compare(&changes.into(), &files));
+    found.extend(overridden_variables(run, host, layout, reader));
     found
+}
+
+/// Describes each environment variable that the run changes, and that a later `EnvironmentFile` of the unit sets.
+/// `Environment` cannot replace it (systemd.exec(5)).
+fn overridden_variables(
+    run: &Run<'_>,
+    host: &HostRun,
+    layout: &Layout,
+    reader: &mut Reader<'_>,
+) -> Vec<String> {
+    let mut units = reader.files_in(&format!("{}.d", layout.unit_file), &[".conf"]);
+    units.retain(|path| is_foreign(path));
+    let units: Vec<String> = units.iter().filter_map(|path| reader.text(path)).collect();
+    let later = units.iter().filter_map(|unit| assigned(unit, "EnvironmentFile"));
+    let variables = "service_environment | default(k3s_env) | default({}, true) | to_json";
+    let mut found = Vec::new();
+    for path in later.map(|path| path.trim_prefix('-')) {
+        let [own, other] = [&layout.env_file, path].map(|it| reader.text(it).unwrap_or_default());
+        let wanted = eval_host_var(&run.context.engine, &host.fleet.vars, variables);
+        let wanted: Json = serde_json::from_str(&wanted.unwrap_or_default()).unwrap_or_default();
+        for (name, value) in wanted.as_object().into_iter().flatten() {
+            let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            if assigned(&own, name) != Some(&value)
+                && assigned(&other, name).is_some_and(|it| it != value)
+            {
+                found.push(describe_override(path, name));
+            }
+        }
+    }
+    found
+}
+
+/// Returns the last value that the lines of `text` give to `name`.
+fn assigned<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    let mut pairs = text.lines().filter_map(|line| line.split_once('='));
+    Some(pairs.rfind(|(key, _)| key.trim() == name)?.1.trim().trim_matches(['"', '\'']))
 }
 
 fn describe_override(path: &str, key: &str) -> String {

@@ -13,6 +13,7 @@ use k3sup_rs_cluster::decisions::credentials::{FileStatus, is_passwd_modified};
 use k3sup_rs_cluster::layout::{Layout, Role, external_installation};
 use k3sup_rs_cluster::protocol::{HostErrorKind, Read, ReadResult};
 use k3sup_rs_core::fs::fstab;
+use k3sup_rs_core::fs::local_mounts::DeclaredMount;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::settings::eval_host_var;
@@ -101,6 +102,21 @@ pub(crate) async fn find_hand_mounts(run: &mut Run<'_>) -> BTreeMap<String, Vec<
     read_until_known(run, inspect).await
 }
 
+/// Returns, for each targeted node, the declared disk of its data that is not mounted.
+pub(crate) async fn find_missing_disks(run: &mut Run<'_>) -> BTreeMap<String, DeclaredMount> {
+    let inspect =
+        |run: &Run<'_>, index: usize, location: &NodeLocation, reader: &mut Reader<'_>| {
+            run.hosts.get(index).filter(|it| it.lab_root().is_empty() && !it.observe_only)?;
+            missing_data_mount(location, reader)
+        };
+    read_until_known(run, inspect).await
+}
+
+fn missing_data_mount(location: &NodeLocation, reader: &mut Reader<'_>) -> Option<DeclaredMount> {
+    // The store may have a disk of its own, below the data directory.
+    boot_disks::missing_above(&format!("{}/server/db/etcd", location.layout.data_dir), reader)
+}
+
 /// Calls `inspect` with the index of each reachable host, and again after each round of its reads.
 async fn read_until_known<T>(
     run: &mut Run<'_>,
@@ -164,9 +180,7 @@ fn inspect_host(
         }
     }
     if host.lab_root().is_empty() {
-        // The store may have a disk of its own, below the data directory.
-        let store = format!("{}/server/db/etcd", location.layout.data_dir);
-        inspection.missing_data_mount = boot_disks::missing_above(&store, reader);
+        inspection.missing_data_mount = missing_data_mount(location, reader);
         inspection.missing_mount =
             inspection.missing_data_mount.as_ref().map(|it| it.point.display().to_string());
         inspection.data_mount = data_mount(&location.layout, reader);

@@ -138,6 +138,12 @@ pub(super) fn read(
         if dest.ends_with('/') {
             return Err(format!("`files`: {dest} is a directory: add the file's name to `dest`"));
         }
+        let mode = file.mode.as_ref().and_then(Json::as_str);
+        if file.is_secret && mode.is_some_and(|mode| mode.ends_with(['4', '5', '6', '7'])) {
+            return Err(format!(
+                "`files`: {dest} would contain a secret and be accessible to all users: its mode must end in 0"
+            ));
+        }
         if let Some(src) = src.filter(|_| file.has_empty_source) {
             context.warn(format!(
                 "`files`: {src} is empty, so it does not replace an existing {dest}; to empty that, use `content: ''`"

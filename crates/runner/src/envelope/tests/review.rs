@@ -39,6 +39,33 @@ fn the_plan_names_the_setting_its_effect_and_exactly_the_nodes_that_restart() {
 }
 
 #[test]
+fn the_retention_of_s3_does_not_fall_back_to_a_lower_one() {
+    let mut project = cluster(&SNAPSHOT.replace("    bucket", "    retention: 90\n    bucket"));
+    project.edit(SITE, "    retention: 90\n", "");
+    project.assert_refused("now deletes all but 60 snapshots of each server from S3");
+    project.edit(SITE, "    bucket", "    retention: 60\n    bucket");
+    project.up().unwrap();
+    project.edit(SITE, "    retention: 60\n    bucket", "    bucket");
+    project.up().unwrap();
+}
+
+#[test]
+fn a_units_environment_file_cannot_override_the_plan() {
+    let mut project = cluster("service_environment: {LEVEL: info}");
+    let dir = format!("{}.d", project.world().layout("s1").unit_file);
+    let file = |text: Option<&'static str>| FakeFile { content: text.map(Into::into), mode: 0o600 };
+    project.world().host("s1").files.extend([
+        (format!("{dir}/local.conf"), file(Some("[Service]\nEnvironmentFile=-/etc/local.env"))),
+        ("/etc/local.env".to_owned(), file(Some("LEVEL=error"))),
+        (dir, file(None)),
+    ]);
+    project.edit(SITE, "}", ", OTHER: a}");
+    project.up().unwrap();
+    project.edit(SITE, "info", "warn");
+    project.assert_refused("s1: /etc/local.env overrides `LEVEL`");
+}
+
+#[test]
 fn the_options_of_a_drain_are_no_change_of_the_inventory() {
     for site in ["", "drain_timeout: 300s"] {
         let mut project = cluster(site);

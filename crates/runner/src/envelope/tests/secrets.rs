@@ -39,3 +39,13 @@ fn k3s_gets_no_ciphertext_as_a_manifest() {
     assert!(failure.message.contains("db.yaml is encrypted with SOPS"), "{failure:?}");
     assert_eq!(project.world().changes, 0);
 }
+
+#[test]
+fn a_secret_in_a_public_file_is_refused_before_any_change() {
+    let mut project = Project::new(Distribution::Embedded, &["s1"]);
+    let files = "files: [{dest: /etc/a, content: '{{ db_password }}', mode: '0644'}]";
+    project.write(SITE, &format!("db_password: hunter2\n{files}"));
+    let failure = project.up().unwrap_err();
+    assert!(failure.message.contains("its mode must end in 0"), "{failure:?}");
+    assert_eq!(project.world().changes, 0);
+}
