@@ -15,7 +15,6 @@
     - "{{ layout.data_dir }}/server/cred/passwd"
     - "{{ layout.data_dir }}/server/cred/ipsec.psk"
     - "{{ layout.config_dir }}/agent-token"
-    - "{{ layout.unit_file }}.d/k3sup-passwd.conf"
   register: passwd_files
 - name: Let K3s start with a changed password file
   vars:
@@ -28,9 +27,8 @@
     or (passwd_stats[2].exists and not k3s_has_agent_token | default(false))
     or passwd_stats[0] | k3sup.is_passwd_modified(ipsec_psk=passwd_stats[1])
   block:
-    # Comparing the content would cost every run a round trip.
     - name: Extend the systemd service
-      when: ansible_facts.service_mgr != 'openrc' and not passwd_stats[3].size | default(0)
+      when: ansible_facts.service_mgr != 'openrc'
       block:
         - name: Create the service's drop-in directory
           file:

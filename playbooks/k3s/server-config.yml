@@ -26,5 +26,6 @@
     content: "{{ agent_token }}\n"
     dest: "{{ layout.config_dir }}/agent-token"
     mode: "0600"
-  when: agent_token is defined
+  # A derived token is still undefined when the reads of a run are collected.
+  when: k3s_derives_agent_token | default(false) or agent_token is defined
   notify: restart the node

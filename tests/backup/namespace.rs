@@ -82,10 +82,12 @@ fn taken_addresses_are_replaced(lab: &Lab, restore: &str) {
 }
 
 fn an_interrupted_copy_is_completed(lab: &Lab, restore: &str) {
-    let inert = format!("{restore} --into inert --only deployments,widgets");
+    let refusal = lab.exits(5, &format!("{restore} --into inert --only widgets"));
+    assert_has(&refusal, &["an operator could start it"]);
+    let inert = format!("{restore} --into inert --only deployments");
     lab.exits(0, &inert);
     let replicas = "-n inert get deploy -o jsonpath={.items[0].spec.replicas}";
-    assert_eq!([lab.kubectl(replicas), lab.kubectl("-n inert get widgets -o name")], ["0", ""]);
+    assert_eq!(lab.kubectl(replicas), "0");
     lab.exits(0, &format!("{inert} --live --overwrite"));
     assert_ne!(lab.kubectl(replicas), "0");
 

@@ -58,7 +58,7 @@ fn a_restore_keeps_the_token_revoked(cluster: &mut Cluster) {
     let current = ["server1", "agent1"].map(|host| password(cluster, host));
     cluster.ok("restore", &["latest", "--yes"]);
     for ([server, agent], expected) in [(revoked, "401"), (current, "200")] {
-        assert_eq!(status(cluster, &format!("server:{server}"), "config"), expected);
+        assert_eq!(status(cluster, &format!("server:{server}"), "server-bootstrap"), expected);
         assert_eq!(status(cluster, &format!("node:{agent}"), "config"), expected);
     }
     assert!(cluster.ok("up", &["--yes"]).contains("nothing to change"));

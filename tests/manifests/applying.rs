@@ -216,7 +216,7 @@ pub(super) fn the_plan_names_what_valid_objects_would_do(lab: &Lab) {
     ];
     added[3]["metadata"]["namespace"] = "gallery".into();
     let edited = [&objects[..3], &added].concat();
-    assert_contains(&up_with(lab, &edited, &[], 2), "--allow-stranded-data");
+    assert_contains(&up_with(lab, &edited, &[], 6), "--allow-stranded-data");
     let output = up_with(lab, &edited, &["--check", "--allow-stranded-data"], 7);
     let warnings = [
         "will get a share of the requests for Deployment front",

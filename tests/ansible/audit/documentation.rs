@@ -92,5 +92,10 @@ pub(super) fn configuration() -> Documented {
             documented.entry(text("section")).or_default().insert(text("key"), Vec::new());
         }
     }
+    // This is a key of the shell plugin, which that list leaves out.
+    documented
+        .entry("defaults".to_owned())
+        .or_default()
+        .insert("remote_tmp".to_owned(), Vec::new());
     documented
 }

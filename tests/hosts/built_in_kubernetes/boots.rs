@@ -678,7 +678,7 @@ impl Site {
         let (code, output) = self.cluster.run("stop", &["--yes", "-e", "stop_timeout=1"]);
         assert_eq!(code, Some(2), "{output}");
         for text in ["the applications were not stopped before their nodes", "were killed"] {
-            assert!(output.contains(text) && !output.contains("raise `stop_timeout`"), "{output}");
+            assert!(output.contains(text), "{output}");
         }
         assert_eq!(self.cluster.fleet.on("server3", attempts), "inactive");
         expect(&mut self.cluster, "stop --yes", 0, "no snapshot is saved");

@@ -299,7 +299,7 @@ fn everything_is_restored(cluster: &mut Cluster, original: &str) {
     expect(
         cluster,
         "restore --snapshot latest --check -e volume_restore_except=files",
-        2,
+        5,
         "has no effect",
     );
     expect(cluster, "restore --snapshot latest --yes", 0, "gets the backup");

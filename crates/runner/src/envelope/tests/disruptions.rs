@@ -600,7 +600,7 @@ fn unreadable_applications_are_neither_deployed_nor_without_node_ports() {
     project.up().unwrap();
     project.world().application.as_mut().unwrap().has_unknown_rollouts = true;
     let failure = project.try_up().unwrap_err();
-    assert!(failure.message.contains("the list has timed out"), "{failure:?}");
+    assert!(failure.message.contains("unknown whether the applications serve"), "{failure:?}");
 
     let address = NicAddress { address: [10, 0, 0, 1].into(), prefix: 24, broadcast: None };
     project.world().host("s1").nics.push(Nic { addresses: vec![address], ..Nic::default() });
