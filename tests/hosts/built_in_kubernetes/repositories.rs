@@ -52,7 +52,7 @@ pub fn lose_everything_twice(cluster: &mut Cluster) {
     expect(cluster, "snapshot rehearse --from s3 --volumes", 0, "restored and verified");
     expect(cluster, "up --check", 6, "EMPTY cluster");
     expect(cluster, "restore --snapshot latest --check", 7, "does not have its claim");
-    let report = restore(cluster, &nodes);
+    let report = restore(cluster, &nodes, "latest");
     follow_the_advice_for_the_late_claim(cluster, &nodes[0], &report);
     follow_the_advice_for_the_released_volume(cluster, &nodes[0], &report);
 
@@ -63,7 +63,10 @@ pub fn lose_everything_twice(cluster: &mut Cluster) {
     let prediction = cluster.run("doctor", &[]).1;
     assert!(prediction.contains("5 of 5 local volumes have a backup"), "{prediction}");
     lose_everything(cluster, &nodes);
-    assert!(!restore(cluster, &nodes).contains("NOT RESTORED"));
+    // Empty hosts cannot tell the cluster from before the first restore from the original of a drill.
+    let refusal = cluster.run("restore", &["latest", "--check"]).1;
+    let advice = refusal.split_once("to use it anyway, name ").expect(&refusal).1;
+    assert!(!restore(cluster, &nodes, advice.split(' ').next().unwrap()).contains("NOT RESTORED"));
     assert_files(cluster, "late", &nodes[0]);
     follow_the_advice_for_a_damaged_repository(cluster, &nodes[1]);
 }
@@ -198,8 +201,8 @@ fn lose_everything(cluster: &mut Cluster, nodes: &[String]) {
     std::fs::remove_dir_all(cluster.fleet.bundle()).unwrap();
 }
 
-fn restore(cluster: &mut Cluster, nodes: &[String]) -> String {
-    let report = cluster.ok("restore", &["--snapshot", "latest", "--yes"]);
+fn restore(cluster: &mut Cluster, nodes: &[String], snapshot: &str) -> String {
+    let report = cluster.ok("restore", &["--snapshot", snapshot, "--yes"]);
     for node in nodes {
         assert_files(cluster, node, node);
     }

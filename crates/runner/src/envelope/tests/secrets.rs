@@ -25,9 +25,10 @@ fn a_file_may_be_public_although_another_has_a_secret() {
     assert_eq!(login.unwrap(), "hush-hush");
 
     project.edit(SITE, "db_password }}'", "db_password }}', mode: '0644'");
-    drop(project.try_up());
-    assert_eq!(mode(&project, "etc/login"), 0o600);
-    assert!(project.has_warning("would contain a secret"), "{:?}", project.screen.warnings);
+    let changes = project.world().changes;
+    let failure = project.try_up().unwrap_err();
+    assert!(failure.message.contains("would contain a secret"), "{failure:?}");
+    assert_eq!(project.world().changes, changes);
 }
 
 #[test]
@@ -37,15 +38,5 @@ fn k3s_gets_no_ciphertext_as_a_manifest() {
     project.write(SITE, "extra_manifests: [db.yaml]");
     let failure = project.up().unwrap_err();
     assert!(failure.message.contains("db.yaml is encrypted with SOPS"), "{failure:?}");
-    assert_eq!(project.world().changes, 0);
-}
-
-#[test]
-fn a_secret_in_a_public_file_is_refused_before_any_change() {
-    let mut project = Project::new(Distribution::Embedded, &["s1"]);
-    let files = "files: [{dest: /etc/a, content: '{{ db_password }}', mode: '0644'}]";
-    project.write(SITE, &format!("db_password: hunter2\n{files}"));
-    let failure = project.up().unwrap_err();
-    assert!(failure.message.contains("its mode must end in 0"), "{failure:?}");
     assert_eq!(project.world().changes, 0);
 }
