@@ -158,7 +158,7 @@ fn a_custom_resource_gets_its_status(lab: &Lab) {
     lab.kubectl("-n media delete buckets.example.org uploads");
     restore(lab, "media");
     assert_eq!(lab.get("-n media buckets.example.org uploads")["status"]["id"], "b-17");
-    assert_has(&restore(lab, "media --into media-copy"), &["drops its status"]);
+    assert_has(&restore(lab, "media --into media-copy --live"), &["drops its status"]);
     assert!(lab.get("-n media-copy buckets.example.org uploads")["status"].is_null());
 }
 

@@ -291,13 +291,6 @@ fn connection_settings_are_defaults_for_the_inventory() {
 }
 
 #[test]
-fn the_temporary_directory_is_a_default_for_the_inventory() {
-    let project =
-        project("[defaults]\nremote_tmp = /opt/run", "{debug: {var: ansible_remote_tmp}}");
-    project.run("play play.yml", 0, &["/opt/run"]);
-}
-
-#[test]
 fn facts_are_cached_between_runs() {
     let config = "[defaults]\nfact_caching = jsonfile\nfact_caching_connection = cache\n\
                   fact_caching_prefix = my_\nfact_caching_timeout = 3600\ngathering = smart\n";

@@ -202,6 +202,12 @@ mod tests {
     }
 
     #[test]
+    fn the_temporary_directory_is_a_default_for_the_inventory() {
+        let config = config("[defaults]\nremote_tmp = /opt/run", &[]);
+        assert!(format!("{:?}", config.connection_vars["ansible_remote_tmp"]).contains("/opt/run"));
+    }
+
+    #[test]
     fn paths_are_relative_to_the_file_and_the_environment_wins() {
         let text = "[defaults]
 inventory = hosts/all.yml ; the whole site
