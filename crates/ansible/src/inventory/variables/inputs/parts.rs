@@ -198,6 +198,8 @@ impl Splitter<'_> {
             (_, false) => {
                 (part.is_literal || !self.has_secret).then_some(text).filter(|it| fits(it))
             }
+            // A chart may put any of its values into a Secret. The diff of its objects shows the others.
+            (Json::String(_), true) if matches!(part.form, Some(Form::Document)) => None,
             // A template may have read the environment.
             (_, true) if part.is_literal => without_secrets(keys, &text),
             (_, true) => None,
