@@ -1,20 +1,13 @@
 # Creates `k3sup_snapshot_path`, because a node creates only its default directory (k3s pkg/etcd/snapshot.go, `snapshotDir`).
 
-- name: Warn about a relative snapshot directory
-  debug:
-    msg: >-
-      warning: `etcd-snapshot-dir` is the relative path {{ k3sup_snapshot_path }}, which `up` does not create and the snapshot
-      commands do not find; use an absolute path
-  when: k3sup_snapshot_path is not match('/')
 - name: Look for the snapshot directory
   stat:
     path: "{{ k3sup_snapshot_path }}"
     follow: true
     get_checksum: false
   register: k3sup_snapshot_dir
-  when: k3sup_snapshot_path is match('/')
 - name: Provide the snapshot directory
-  when: k3sup_snapshot_dir is not skipped and not k3sup_snapshot_dir.stat.exists
+  when: not k3sup_snapshot_dir.stat.exists
   vars:
     tables: "{{ k3sup_mount_tables.results | map(attribute='content', default='') | map('b64decode') | list }}"
     target: "{{ k3sup_snapshot_target.stdout_lines | first | default(k3sup_snapshot_path, true) }}"

@@ -68,6 +68,7 @@
 //! # }
 //! ```
 
+pub use k3sup_rs_core::risk::Risk;
 pub use k3sup_rs_ops::{Context, Observer, Preflight, RunOptions, Silent};
 
 /// Writes an inventory for a running K3s cluster.

@@ -8,6 +8,5 @@ pub use k3sup_rs_cluster::view::ClusterView;
 pub use k3sup_rs_core::error::{ExitCode, Failure};
 pub use k3sup_rs_core::secret::Secret;
 pub use k3sup_rs_core::vault::Vault;
-pub use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 pub use k3sup_rs_runner::event::{Event, EventSink, Status};
 pub use k3sup_rs_runner::reach::LoginOptions;

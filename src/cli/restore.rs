@@ -2,6 +2,7 @@
 
 use k3sup_rs_cluster::fence::FenceOperation;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::risk::Risk;
 use k3sup_rs_ops::restore::{self, RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
 use serde_json::json;
 
@@ -65,6 +66,12 @@ pub(crate) struct Args {
     review: ReviewArgs,
     #[command(flatten)]
     safety: SafetySnapshotArgs,
+    /// Restore a K3s snapshot from before `certificate rotate-ca`, whose CAs then count again
+    #[arg(long)]
+    allow_old_cas: bool,
+    /// Restore K3s onto other servers than those that have saved the snapshots in its S3 folder
+    #[arg(long)]
+    allow_shared_folder: bool,
 }
 
 /// Arguments of `recover`.
@@ -96,7 +103,10 @@ pub(crate) struct RecoverArgs {
 /// Runs `k3sup-rs restore`.
 pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let snapshot = args.operand.or(args.snapshot).unwrap_or_default();
-    let context = args.run.context_with(&[&args.review, &args.safety]);
+    let mut context = args.run.context_with(&[&args.review, &args.safety]);
+    let risks = &mut context.options.accepted_risks;
+    risks.extend(args.allow_old_cas.then_some(Risk::OldCas));
+    risks.extend(args.allow_shared_folder.then_some(Risk::SharedFolder));
     if args.objects.is_given() {
         return args.objects.restore(snapshot, args.key, &args.run, &context).await;
     }

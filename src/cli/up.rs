@@ -3,6 +3,7 @@
 use k3sup_rs_ansible::inventory::Connection;
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::risk::Risk;
 use k3sup_rs_ops::up::{ClientCredentials, UpOutcome, up};
 use k3sup_rs_ops::{Preflight, kubernetes};
 
@@ -69,7 +70,7 @@ pub(crate) async fn run(mut args: Args) -> Result<(), Failure> {
         &args.data,
         &args.drain,
     ]);
-    context.options.allow_empty_cluster = args.allow_empty_cluster;
+    context.options.accepted_risks.extend(args.allow_empty_cluster.then_some(Risk::EmptyCluster));
     context.options.from_cluster = args.from_cluster;
     let UpOutcome { inventory, credentials } = up(&context).await?;
     if args.run.output != Format::Text || args.quiet {

@@ -1,6 +1,7 @@
 //! `k3sup-rs upgrade`: upgrades every node, one server at a time.
 
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::risk::Risk;
 use k3sup_rs_ops::restore::{RestoreOutcome, undo_upgrade};
 use k3sup_rs_ops::upgrade::{FollowUp, UpgradeRequest, upgrade};
 
@@ -34,6 +35,9 @@ pub(crate) struct Args {
     /// reverts all changes to the cluster's objects since then
     #[arg(long, conflicts_with_all = ["no_snapshot", "allow_removed_apis"])]
     rollback: bool,
+    /// Undo it although `certificate rotate-ca` has run since, whose former CAs then count again on K3s
+    #[arg(long, requires = "rollback")]
+    allow_old_cas: bool,
     /// Do not save a snapshot first
     #[arg(long)]
     no_snapshot: bool,
@@ -52,8 +56,9 @@ pub(crate) struct Args {
 /// Validates the versions, asks for confirmation, and upgrades.
 pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     if args.rollback {
-        let outcome =
-            undo_upgrade(&args.run.context_with(&[&args.verification]), args.to.as_deref()).await?;
+        let mut context = args.run.context_with(&[&args.verification]);
+        context.options.accepted_risks.extend(args.allow_old_cas.then_some(Risk::OldCas));
+        let outcome = undo_upgrade(&context, args.to.as_deref()).await?;
         let is_done = matches!(outcome, RestoreOutcome::Done { .. });
         super::restore::show_outcome(outcome, args.run.output)?;
         let advice = "\nIf the inventory names the newer version, change that back before the next `k3sup-rs up`.";

@@ -199,10 +199,17 @@ fn the_last_good_snapshot_is_not_removed() {
     snapshot_ok(&lab, &["save", "--name", "first"]);
     let first = name_of(&listed(&lab)[0]);
     let refusal = shown(&snapshot(&lab, &["rm", &first, "--yes"]));
-    assert!(refusal.contains("no good snapshot") && listed(&lab).len() == 1, "{refusal}");
+    assert!(refusal.contains("the last good snapshot") && listed(&lab).len() == 1, "{refusal}");
+    snapshot_ok(&lab, &["save", "--name", "damaged"]);
+    let damaged = listed(&lab).iter().map(name_of).find(|it| it.starts_with("damaged")).unwrap();
+    damage(&snapshots_dir(&lab, "server1").join(&damaged));
+    for mode in ["--check", "--yes"] {
+        assert_eq!(snapshot(&lab, &["rm", &first, mode]).status.code(), Some(6), "{mode}");
+    }
+    snapshot_ok(&lab, &["rm", &damaged, "--yes"]);
     snapshot_ok(&lab, &["save", "--name", "second"]);
     snapshot_ok(&lab, &["rm", &first, "--yes"]);
-    snapshot_ok(&lab, &["rm", &name_of(&listed(&lab)[0]), "--yes", "--allow-no-snapshot"]);
+    snapshot_ok(&lab, &["rm", &name_of(&listed(&lab)[0]), "--yes", "--allow-last-snapshot"]);
     assert!(listed(&lab).is_empty());
 }
 
@@ -306,7 +313,7 @@ fn a_bundle_brings_a_snapshot_to_another_server_with_its_token() {
 
     let list = listed(&lab);
     let name = name_of(&list[0]);
-    snapshot_ok(&lab, &["rm", &name, "--yes", "--allow-no-snapshot"]);
+    snapshot_ok(&lab, &["rm", &name, "--yes", "--allow-last-snapshot"]);
     assert!(listed(&lab).is_empty());
     std::fs::remove_file(lab.bundle().join("token")).unwrap();
     let pushed = snapshot_ok(&lab, &[&["push", "backup.age"], &key[..]].concat());

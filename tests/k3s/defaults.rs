@@ -94,3 +94,15 @@ fn a_dual_stack_agent_needs_both_addresses() {
     assert!(refusal.contains("agent1: `cluster-cidr` has an IPv6 network"), "{refusal}");
     lab.ok([&render[..], &["-e", "node_ip=192.0.2.1,2001:db8::1"]].concat());
 }
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn the_volumes_of_a_node_outlast_its_reset() {
+    let lab = k3s::lab(1, 1, "");
+    lab.up(&[]);
+    let volume = lab.host_dir("agent1").join("var/lib/rancher/k3s/storage/pvc-1_shop_db");
+    std::fs::create_dir_all(&volume).unwrap();
+    std::fs::write(volume.join("rows"), "").unwrap();
+    lab.operate_ok(&["reset", "--limit", "agent1"]);
+    assert!(volume.join("rows").exists());
+}

@@ -196,10 +196,15 @@ fn restore_across(rotate: &[&str]) {
     // The restore brings back the CA, whose hash is part of the token, but not the password.
     let password = |token: &str| token.rsplit(':').next().unwrap().to_owned();
     let old = old.map(|token| token.replace(&password(&token), &password(&new[0])));
-    for (command, token, objects) in [
-        (&["restore", "--snapshot", "latest"][..], old, "saved"),
-        (&["restore", "--rollback"], new, "saved later"),
-    ] {
+    let mut restore = vec!["restore", "--snapshot", "latest"];
+    if rotate.contains(&"rotate-ca") {
+        let refusal = others.run(&[&restore[..], &["--yes", "-i", &others.adopted]].concat());
+        assert!(shown(&refusal).contains("add --allow-old-cas"), "{}", shown(&refusal));
+        restore.push("--allow-old-cas");
+    }
+    for (command, token, objects) in
+        [(&restore[..], old, "saved"), (&["restore", "--rollback"], new, "saved later")]
+    {
         others.operate(command);
         assert_eq!((tokens(), configmaps(lab).as_str()), (token.clone(), objects));
         let kept = others.ok(&["token", "show", "-i", &others.adopted]);

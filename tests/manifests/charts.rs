@@ -93,4 +93,8 @@ pub(super) fn an_entry_follows_the_controller(lab: &Lab) {
     assert_contains(&changed, "Invalid");
     let listed = plan(&[(CHARTS_ORIGIN, new), ("config.yaml", &config)]);
     assert!(!listed.contains("Invalid"), "{listed}");
+    let mut floating = new.clone();
+    floating["spec"] = json!({ "chart": "oci://example.test/mail", "valuesContent": "a: b" });
+    let refused = plan(&[(CHARTS_ORIGIN, &floating), ("config.yaml", &config)]);
+    assert_contains(&refused, "would upgrade it to the chart's latest version");
 }

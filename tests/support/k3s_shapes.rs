@@ -106,7 +106,7 @@ const STEPS: &[Step] = &[
     Step { check: create_marker, ..step(OperationSpec::UP, "--yes") },
     Step {
         prepare: |cluster| cluster.use_newer_release(),
-        ..step(OperationSpec::UPGRADE, "--yes")
+        ..step(OperationSpec::UPGRADE, "--yes BACKUP")
     },
     real(step(OperationSpec::BACK_UP_VOLUMES, "--no-snapshot")),
     // This snapshot has Secrets in plain text, the first token and CAs, and the cordon of a drain.
@@ -144,7 +144,7 @@ const STEPS: &[Step] = &[
             assert!(output.contains("before-restore-server1"), "{output}");
         },
         refusals: &[(Shape::ExternalDatastore, "external datastore")],
-        ..step(OperationSpec::RESTORE, "--snapshot SNAPSHOT --yes")
+        ..step(OperationSpec::RESTORE, "--snapshot SNAPSHOT --allow-old-cas --yes")
     },
     real(etcd_step(OperationSpec::RESTORE_NAMESPACE, "shop --into copy --snapshot SNAPSHOT --yes")),
     real(step(OperationSpec::RESTORE_VOLUME, "shop/files --overwrite --yes")),
@@ -238,6 +238,10 @@ impl Step {
         let line = format!("{} {}", self.operation.command, self.arguments);
         let expand = |word: &str| match word {
             "JOIN" => cluster.join_arguments(),
+            "BACKUP" if cluster.shape() == Shape::ExternalDatastore => {
+                vec!["--no-snapshot".to_owned()]
+            }
+            "BACKUP" => Vec::new(),
             _ => vec![word.replace("SNAPSHOT", snapshot).replace("NODE", &node)],
         };
         line.split_whitespace().flat_map(expand).collect()

@@ -23,6 +23,7 @@ pub mod limits;
 pub mod member;
 pub mod pki;
 pub mod quorum;
+pub mod risk;
 pub mod secret;
 pub mod vault;
 pub mod version;

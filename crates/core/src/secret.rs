@@ -78,6 +78,25 @@ impl Serialize for Secret {
     }
 }
 
+/// Returns whether a variable name indicates a secret: `token`, `password` and names with such
+/// suffixes.
+pub fn is_secret_name(name: &str) -> bool {
+    const SECRET_SUFFIXES: [&str; 8] = [
+        "token",
+        "password",
+        "passwd",
+        "pass",
+        "passphrase",
+        "secret",
+        "secret_key",
+        "private_key",
+    ];
+    let name = name.to_ascii_lowercase().replace('-', "_");
+    SECRET_SUFFIXES.iter().any(|suffix| {
+        name.strip_suffix(suffix).is_some_and(|before| before.is_empty() || before.ends_with('_'))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,10 +1,12 @@
 //! The options and the observer that every operation takes.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::{Inventory, ValidationLevel};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::risk::{Harm, Risk};
 use k3sup_rs_runner::envelope::Envelope;
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions, ProgressCallback};
 use k3sup_rs_runner::waiter::WaitContext;
@@ -13,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::inventory_source::{self, DEFAULT_INVENTORY};
 use crate::observer::Observer;
-use crate::playbook_run::Purpose;
+use crate::playbook_run::{PlaybookStart, Purpose};
 
 /// Options that all operations share.
 #[derive(Clone, Debug)]
@@ -56,16 +58,8 @@ pub struct RunOptions {
     pub play_defaults: PlayDefaults,
     /// Search paths for the roles and collections of a user's playbook.
     pub search_paths: SharedSearchPaths,
-    /// Applies the inventory despite evidence of a mistake, such as a missing file of variables.
-    pub accept_inventory: bool,
-    /// Applies a checkout of the inventory that reverts a commit which was applied.
-    pub allow_older_checkout: bool,
-    /// Continues although an application is then left without the files that it has now.
-    pub allow_stranded_data: bool,
-    /// Lets `up` create an empty cluster in the place of one whose data no server has.
-    pub allow_empty_cluster: bool,
-    /// Makes a change that cannot be undone even if its safety snapshot fails.
-    pub allow_no_snapshot: bool,
+    /// The risks that the operation may take. It refuses any other that it foresees.
+    pub accepted_risks: BTreeSet<Risk>,
     /// Lets `reset` delete the snapshots in the servers' data directories.
     pub delete_snapshots: bool,
     /// Keeps a change of a node, and continues, even if it harms the applications.
@@ -96,11 +90,7 @@ impl RunOptions {
             past_fence: false,
             play_defaults: PlayDefaults::default(),
             search_paths: SharedSearchPaths::default(),
-            accept_inventory: false,
-            allow_older_checkout: false,
-            allow_stranded_data: false,
-            allow_empty_cluster: false,
-            allow_no_snapshot: false,
+            accepted_risks: BTreeSet::new(),
             delete_snapshots: false,
             keep_changes: false,
             from_cluster: None,
@@ -234,6 +224,22 @@ impl Context {
     /// Asks the observer for confirmation, unless the options give it in advance.
     pub(crate) fn confirm(&self, question: &str) -> Result<(), Failure> {
         if self.options.assume_yes { Ok(()) } else { self.observer.confirm(question) }
+    }
+
+    /// Fails unless the user accepts `harm`. A check, and an operation that is not to ask, end as an
+    /// unattended one would.
+    pub(crate) fn require_consent(&self, harm: Harm) -> Result<(), Failure> {
+        let may_ask = !self.options.check && !self.options.assume_yes;
+        let ask = |question: &str| may_ask.then(|| self.ask(question, true)).flatten();
+        let note = |note| self.warning(&format!("warning: {note}"));
+        harm.require_consent(&self.options.accepted_risks, ask, note)
+    }
+
+    /// Returns the user's answer to `question`, if there is somebody to ask.
+    pub(crate) fn ask(&self, question: &str, echo: bool) -> Option<String> {
+        let (options, purpose) = (&self.options, Purpose::Tend);
+        let start = PlaybookStart { options, purpose, is_ad_hoc: false, is_validation: true };
+        self.observer.playbook_started(&start).ask(question, echo)
     }
 
     /// Returns the login, asking the observer the first time.

@@ -7,10 +7,11 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use k3sup_rs_ansible::config::Config;
-use k3sup_rs_ansible::inventory::{Inventory, InventoryRequest, ValidationLevel, is_secret_name};
+use k3sup_rs_ansible::inventory::{Inventory, InventoryRequest, ValidationLevel};
 use k3sup_rs_ansible::template::LookupContext;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
+use k3sup_rs_core::secret::is_secret_name;
 use k3sup_rs_core::vault::Vault;
 use k3sup_rs_core::yaml::{SourceDiagnostic, report};
 use k3sup_rs_runner::control::ControlMachine;

@@ -11,7 +11,7 @@ use k3sup_rs_runner::event::{ChangePlan, Event, EventSink};
 use crate::client::{ClientResult, HostClient};
 use crate::context::Context;
 use crate::journal;
-use crate::playbook_run::{PlaybookStart, Purpose};
+use crate::playbook_run::Purpose;
 use crate::preflight::{WarningSink, read_only_job};
 use crate::snapshot::safety::SnapshotBeforeChange;
 use crate::step_journal::StepJournal;
@@ -23,11 +23,7 @@ pub(crate) fn envelope(
     inventory: &Inventory,
 ) -> Envelope {
     let mut envelope = Envelope::new(spec, journal::new_run_id().0, inventory.clone());
-    envelope.accepts_inventory = context.options.accept_inventory;
-    envelope.allows_older_checkout = context.options.allow_older_checkout;
-    envelope.allows_stranded_data = context.options.allow_stranded_data;
-    envelope.allows_no_snapshot = context.options.allow_no_snapshot;
-    envelope.allows_empty_cluster = context.options.allow_empty_cluster;
+    envelope.accepted_risks.clone_from(&context.options.accepted_risks);
     envelope.keeps_changes = context.options.keep_changes;
     envelope.assume_yes = context.options.assume_yes;
     envelope.from_cluster.clone_from(&context.options.from_cluster);
@@ -199,8 +195,6 @@ impl EventSink for SupervisorSink<'_> {
     }
 
     fn ask(&mut self, question: &str, echo: bool) -> Option<String> {
-        let (options, purpose) = (&self.0.options, Purpose::Tend);
-        let start = PlaybookStart { options, purpose, is_ad_hoc: false, is_validation: true };
-        self.0.observer().playbook_started(&start).ask(question, echo)
+        self.0.ask(question, echo)
     }
 }

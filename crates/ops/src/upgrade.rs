@@ -5,6 +5,7 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore};
 use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_distribution::settings::eval_host_var;
@@ -85,7 +86,7 @@ async fn upgrade_nodes(
             .is_some()
     };
     if let Some(version) = target.kubernetes.as_ref().filter(|_| is_enabled("upgrade_check_apis")) {
-        kubernetes::removed_apis::check(context, &inventory, &connector, version).await?;
+        kubernetes::removed_apis::check(&inventory, &connector, version).await?;
     }
     let playbook = PlaybookRun::of(OperationSpec::UPGRADE, PLAYBOOK);
     let has_work = has_work(&playbook, context, &inventory, &connector).await?;
@@ -94,9 +95,17 @@ async fn upgrade_nodes(
         require_nodes(job, Requirement::Addresses, &mut Discard).await?;
         operation.check_restarts()?;
     }
+    // Nothing deletes these snapshots, so a run that cannot start or has nothing to do saves none.
+    let needs_snapshot = is_enabled("upgrade_snapshot") && has_work;
+    if needs_snapshot
+        && (distribution.datastore(&inventory) == SkewDatastore::Other || view.members.is_empty())
+    {
+        let message = "no snapshot is saved of SQLite or an external datastore";
+        let backup = Remedy::manual("back up the datastore yourself");
+        let remedy = backup.then(Remedy::again_with("--no-snapshot"));
+        return Err(Refusal::new(message, remedy).nothing_changed().into());
+    }
     if !options.check {
-        // Nothing deletes these snapshots, so a run that cannot start or has nothing to do saves none.
-        let needs_snapshot = is_enabled("upgrade_snapshot") && has_work;
         let target_nodes = options.limit.as_deref().unwrap_or("all nodes");
         let target_version = target
             .kubernetes
@@ -107,7 +116,7 @@ async fn upgrade_nodes(
         let question = format!("Upgrade {target_nodes} of cluster {cluster} to {target_version}?");
         operation.begin_unchecked(&question).await?;
         if needs_snapshot {
-            save_snapshot(context, &view, distribution.datastore(&inventory)).await?;
+            save_snapshot(context).await?;
         }
     }
     operation.expect(expected_release(&inventory, target.version, target.kubernetes));
@@ -138,17 +147,7 @@ pub(crate) fn expected_release(
 }
 
 /// Saves the snapshot that a failed upgrade can be restored from.
-async fn save_snapshot(
-    context: &Context,
-    view: &ClusterView,
-    datastore: SkewDatastore,
-) -> Result<(), Failure> {
-    if datastore == SkewDatastore::Other || view.members.is_empty() {
-        context.warning(
-            "warning: no snapshot is saved of SQLite or an external datastore; back it up yourself",
-        );
-        return Ok(());
-    }
+async fn save_snapshot(context: &Context) -> Result<(), Failure> {
     let request = SaveRequest { name: SNAPSHOT_NAME.to_owned(), target: SaveTarget::Any };
     snapshot::save_copies(context, &request, snapshot::Copies::Local).await.map(drop).map_err(
         |failure| failure.hint("nothing was upgraded; `--no-snapshot` upgrades without a snapshot"),

@@ -79,6 +79,7 @@ use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::risk::Risk;
 pub use listing::{ListedPlay, ListedTask, list};
 use parking_lot::Mutex;
 pub use phases::Phase;
@@ -322,7 +323,7 @@ impl<'a> Run<'a> {
             "past_fence": job.options.past_fence,
             "verifies_nodes": !is_user_defined,
             "keeps_changes": participation.is_some_and(|it| it.envelope().keeps_changes),
-            "allows_empty_cluster": participation.is_some_and(|it| it.envelope().allows_empty_cluster),
+            "allows_empty_cluster": participation.is_some_and(|it| it.envelope().accepts(Risk::EmptyCluster)),
         });
         let mut run_vars = options_as_vars(&job.options);
         run_vars.insert("run".to_owned(), Var::Plain(run_info));

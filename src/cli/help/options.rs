@@ -82,6 +82,7 @@ mod tests {
                 "allow-stranded-data",
                 "from-cluster",
                 "keep-changes",
+                "allow-lost-edits",
                 "allow-no-snapshot",
                 "drain-force"
             ]

@@ -1,5 +1,6 @@
 //! The options with which a user accepts what a safeguard would refuse.
 
+use k3sup_rs_core::risk::Risk;
 use k3sup_rs_ops::RunOptions;
 
 use super::SharedOptions;
@@ -18,8 +19,8 @@ pub(in crate::cli) struct ReviewArgs {
 
 impl SharedOptions for ReviewArgs {
     fn apply(&self, options: &mut RunOptions) {
-        options.accept_inventory = self.accept_inventory;
-        options.allow_older_checkout = self.allow_older_checkout;
+        options.accepted_risks.extend(self.accept_inventory.then_some(Risk::Slip));
+        options.accepted_risks.extend(self.allow_older_checkout.then_some(Risk::OlderCheckout));
     }
 }
 
@@ -29,11 +30,15 @@ pub(in crate::cli) struct VerificationArgs {
     /// Keep the change of a node, and continue, even if it harms the applications
     #[arg(long)]
     keep_changes: bool,
+    /// Restart a K3s server although it then undoes an edit of one of its own objects
+    #[arg(long)]
+    allow_lost_edits: bool,
 }
 
 impl SharedOptions for VerificationArgs {
     fn apply(&self, options: &mut RunOptions) {
         options.keep_changes = self.keep_changes;
+        options.accepted_risks.extend(self.allow_lost_edits.then_some(Risk::LostEdits));
     }
 }
 
@@ -47,7 +52,7 @@ pub(in crate::cli) struct SafetySnapshotArgs {
 
 impl SharedOptions for SafetySnapshotArgs {
     fn apply(&self, options: &mut RunOptions) {
-        options.allow_no_snapshot = self.allow_no_snapshot;
+        options.accepted_risks.extend(self.allow_no_snapshot.then_some(Risk::NoSnapshot));
     }
 }
 
@@ -61,6 +66,6 @@ pub(in crate::cli) struct StrandedDataArgs {
 
 impl SharedOptions for StrandedDataArgs {
     fn apply(&self, options: &mut RunOptions) {
-        options.allow_stranded_data = self.allow_stranded_data;
+        options.accepted_risks.extend(self.allow_stranded_data.then_some(Risk::StrandedData));
     }
 }

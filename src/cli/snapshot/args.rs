@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use k3sup_rs_backup::Selector;
+use k3sup_rs_core::risk::Risk;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::snapshots::bundle::BundleCryptoKey;
 use k3sup_rs_ops::Context;
@@ -144,9 +145,9 @@ pub(super) struct SnapshotRemovalArgs {
     /// Do not ask for confirmation
     #[arg(long, short)]
     pub(super) yes: bool,
-    /// Continue although no good snapshot would be left
+    /// Continue although a cluster would have no good snapshot left
     #[arg(long)]
-    allow_no_snapshot: bool,
+    allow_last_snapshot: bool,
     #[command(flatten)]
     pub(super) hold: SnapshotLockArgs,
 }
@@ -386,7 +387,10 @@ impl SnapshotRemovalArgs {
     pub(super) fn context(&self) -> Context {
         let mut context = self.common.locking_context(self.check, self.hold);
         context.options.assume_yes = self.yes;
-        context.options.allow_no_snapshot = self.allow_no_snapshot;
+        context
+            .options
+            .accepted_risks
+            .extend(self.allow_last_snapshot.then_some(Risk::LastSnapshot));
         context
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::secret::{Secret, is_secret_name};
 use k3sup_rs_core::yaml;
 use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value};
 use serde_json::Value as Json;
@@ -74,25 +74,6 @@ pub(super) fn variables(
         )
     };
     extra.iter().map(convert).collect()
-}
-
-/// Returns whether a variable name indicates a secret: `token`, `password` and names with such
-/// suffixes.
-pub fn is_secret_name(name: &str) -> bool {
-    const SECRET_SUFFIXES: [&str; 8] = [
-        "token",
-        "password",
-        "passwd",
-        "pass",
-        "passphrase",
-        "secret",
-        "secret_key",
-        "private_key",
-    ];
-    let name = name.to_ascii_lowercase().replace('-', "_");
-    SECRET_SUFFIXES.iter().any(|suffix| {
-        name.strip_suffix(suffix).is_some_and(|before| before.is_empty() || before.ends_with('_'))
-    })
 }
 
 /// Converts a user-supplied value to a variable. The variable is secret if its name, or a key

@@ -153,7 +153,7 @@ fn is_in_plain_text(name: &str, var: &Var) -> bool {
         Var::Secret(secret) => !secret.is_empty(),
         Var::Sensitive { value: Json::Object(map), .. } => {
             // All parts of a secret are secret.
-            let own = super::is_secret_name(name).then_some(name);
+            let own = k3sup_rs_core::secret::is_secret_name(name).then_some(name);
             !map.contains_key(k3sup_rs_core::yaml::VAULT_KEY)
                 && map.iter().any(|(key, value)| is_plain(own.unwrap_or(key), value))
         }

@@ -39,7 +39,7 @@ pub use connection::{
     resolve_connection,
 };
 pub use edit::has_extra;
-pub use extra::{ExtraVars, is_secret_name, secret_variable, variable};
+pub use extra::{ExtraVars, secret_variable, variable};
 pub use k3s_ansible::{GIVEN_NODE_NAME, can_name_node, has_two_names, is_named_by_hostname};
 pub use load::{InventoryRequest, vars_text};
 pub use mentions::HostMention;

@@ -599,9 +599,9 @@ fn extra_variables() {
 #[test]
 fn secret_names_are_detected() {
     for name in ["token", "agent_token", "ansible_password", "ansible_ssh_pass", "S3_SECRET_KEY"] {
-        assert!(is_secret_name(name), "{name}");
+        assert!(k3sup_rs_core::secret::is_secret_name(name), "{name}");
     }
     for name in ["token_file", "bypass", "tokens", "compass", "password_policy"] {
-        assert!(!is_secret_name(name), "{name}");
+        assert!(!k3sup_rs_core::secret::is_secret_name(name), "{name}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use k3sup_rs_core::secret::MASK;
+use k3sup_rs_core::secret::{MASK, is_secret_name};
 use regex::{Captures, Regex, regex};
 
 /// The endings of the names of secret settings.
@@ -39,7 +39,7 @@ pub fn mask_credentials(text: &str) -> String {
 /// Returns whether a setting or an environment variable of this `name` holds a credential.
 pub fn is_credential_name(name: &str) -> bool {
     static ENDING: LazyLock<Option<Regex>> = LazyLock::new(|| Regex::new(&format!("{NAME}$")).ok());
-    ENDING.as_ref().is_some_and(|ending| ending.is_match(name))
+    is_secret_name(name) || ENDING.as_ref().is_some_and(|ending| ending.is_match(name))
 }
 
 /// Returns `text` without the passwords in its URLs. One with a slash differs from a port and a path

@@ -37,10 +37,10 @@ pub(super) async fn complete(
         }
         let is_versioned = !text(&chart.object, "/spec/repo").is_empty()
             || text(&chart.object, "/spec/chart").starts_with("oci://");
-        if is_changed && is_versioned && text(&chart.object, "/spec/version").is_empty() {
-            let risk = "without `version`, K3s takes the chart's latest version at every change";
-            chart.warnings.push(risk.to_owned());
-        }
+        let is_upgraded_by_chance = is_changed
+            && is_versioned
+            && !live.is_null()
+            && text(&chart.object, "/spec/version").is_empty();
 
         // The policy of a `HelmChartConfig` overrides the chart's, and defaults to `reinstall`.
         let name = ObjectName { kind: "HelmChartConfig".to_owned(), ..chart.name.clone() };
@@ -61,6 +61,13 @@ pub(super) async fn complete(
             chart.refusal.clone_from(&config.refusal);
         } else {
             chart.refusal = find(client, discovery, &name).await?.and_then(|it| refusal(&it.1));
+        }
+        if is_upgraded_by_chance {
+            chart.refusal = Some(
+                "K3s would upgrade it to the chart's latest version; set `version` to the one that \
+                 `helm list` shows, or to `'*'` for the latest"
+                    .to_owned(),
+            );
         }
     }
     Ok(())

@@ -134,7 +134,10 @@ async fn examine(
             warnings.extend(ingresses::missing_class(client, edit, changes).await?);
         }
         ("apps", "DaemonSet" | "Deployment" | "StatefulSet") => {
+            // These come first, so that the failure of another read cannot hide them.
+            lost_storage.extend(mounts::other_source(edit.live, edit.next));
             let replacement = Replacement::read(client, edit).await?;
+            lost_storage.extend(mounts::moving_host_path(&replacement));
             *certain_breakage = certain_breakage.take().or_else(|| replacement.cordons());
             *breakage = replacement.pod_security(client, changes).await;
             let unknown_key = sub_paths::unknown_key(client, edit, changes).await?;
@@ -146,8 +149,6 @@ async fn examine(
             }
             warnings.extend(held_by_pause(name, &edit.desired.object, edit.live, edit.next));
             warnings.extend(stranding(client, edit).await?);
-            lost_storage.extend(mounts::other_source(edit.live, edit.next));
-            lost_storage.extend(mounts::moving_host_path(&replacement));
             warnings.extend(unmeant_scaling(client, edit).await?);
             warnings.extend(sharing::joined_service(client, edit, changes).await?);
         }

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 pub use discover::RunningCluster;
 use discover::discover;
-use k3sup_rs_ansible::inventory::{Inventory, InventoryDocument, InventorySources, is_secret_name};
+use k3sup_rs_ansible::inventory::{Inventory, InventoryDocument, InventorySources};
 use k3sup_rs_ansible::template::with_templates_disabled;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::secret::{Secret, is_secret_name};
 use k3sup_rs_core::yaml;
 use k3sup_rs_k3s::adopted;
 use k3sup_rs_k3s::adopted::{AdoptedInventory, AdoptedNode};

@@ -10,11 +10,8 @@ use k3sup_rs_kube::Client;
 use k3sup_rs_kube::removed_apis::in_use;
 use k3sup_rs_runner::reach::InventoryConnector;
 
-use crate::Context;
-
 /// Asks every API server which of the APIs that `version` removes it has served since its start.
 pub(crate) async fn check(
-    context: &Context,
     inventory: &Inventory,
     connector: &InventoryConnector,
     version: &str,
@@ -31,7 +28,8 @@ pub(crate) async fn check(
         match used {
             Ok(used) => apis.extend(used),
             Err(reason) => {
-                context.warning(&format!("warning: cannot check for removed APIs: {reason}"));
+                let message = format!("cannot check for removed APIs: {reason}");
+                return Err(refuse(message, Remedy::up().which("starts that API server")));
             }
         }
     }
@@ -44,8 +42,12 @@ pub(crate) async fn check(
     );
     let restart =
         Remedy::restart("servers").because("an API server remembers a request until it restarts");
-    Err(Refusal::new(message, Remedy::manual("migrate those clients").then(restart).then_again())
+    Err(refuse(message, Remedy::manual("migrate those clients").then(restart)))
+}
+
+fn refuse(message: String, remedy: Remedy) -> Failure {
+    Refusal::new(message, remedy.then_again())
         .or(Remedy::again_with("--allow-removed-apis").to("upgrade anyway"))
         .nothing_changed()
-        .into())
+        .into()
 }

@@ -13,6 +13,7 @@ pub(crate) mod check;
 mod endpoints;
 pub(crate) mod execution;
 mod finalize;
+mod hazards;
 pub(crate) mod job;
 mod join;
 mod left_out;
@@ -78,12 +79,21 @@ async fn restore_snapshot(
         job.context
             .warning("warning: the snapshot is of another cluster than the one on these servers");
     }
+    let mut folder = None;
     if states.iter().all(|host| host.disk.is_none()) {
-        notes.extend(s3_checks::before_restore(&job.inventory, &job.snapshots).await?);
+        folder = s3_checks::before_restore(&job.inventory, &job.snapshots, &snapshot.view).await?;
     }
+    notes
+        .extend(folder.as_ref().map(|it| format!("the restored cluster will write to {}", it.url)));
+    let needs_nodes = folder.as_ref().is_some_and(|it| it.prunes_original);
     let has_empty_server = servers.connected.iter().any(|it| it.k3s_installation().is_none());
-    let volume_notes = volumes::plan(job, &mut snapshot, &intent.first, has_empty_server);
+    let volume_notes =
+        volumes::plan(job, &mut snapshot, &intent.first, has_empty_server, needs_nodes);
     notes.extend(Box::pin(volume_notes).await?);
+    let shared_folder = folder.and_then(|it| hazards::shared_folder(&servers, &snapshot, &it));
+    for harm in [hazards::old_cas(job, &snapshot), shared_folder].into_iter().flatten() {
+        job.context.require_consent(harm)?;
+    }
     let release = release::plan(job, &mut servers).await;
     let changes_release = release.as_ref().is_some_and(|it| it.is_change);
     notes.extend(release.map(|it| it.note));

@@ -1,9 +1,12 @@
 //! Gives the snapshot's volumes their missing files, before any node is stopped or started.
 
+use std::collections::BTreeSet;
+
 use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::volumes::restores_files;
-use k3sup_rs_volumes::{BackupChoice, Volume};
+use k3sup_rs_runner::volumes::{restores_files, skipped_claims};
+use k3sup_rs_volumes::{BackupChoice, RestoreResult, Volume};
 
 use super::job::RestoreJob;
 use super::node_names;
@@ -89,18 +92,19 @@ pub(super) async fn leftovers(job: &RestoreJob<'_>, snapshot: &SelectedSnapshot)
     forecast.leftovers.iter().map(ToString::to_string).chain(unlisted).collect()
 }
 
-/// Reads the volumes into `snapshot`, which is on the control node or on `server`. Returns notes for the plan.
+/// Reads the volumes and nodes into `snapshot`, which is on the control node or on `server`. Returns notes for the plan.
 pub(super) async fn plan(
     job: &RestoreJob<'_>,
     snapshot: &mut SelectedSnapshot,
     server: &str,
     has_empty_server: bool,
+    needs_nodes: bool,
 ) -> Result<Vec<String>, Failure> {
     let is_needed = includes_files(&job.inventory);
     let has_names = node_names::depend_on_snapshot(&job.inventory);
     // A note alone is not worth a download.
     if !kubernetes::is_enabled(&job.inventory)
-        || !(is_needed || has_names || snapshot.local.is_some())
+        || !(is_needed || has_names || needs_nodes || snapshot.local.is_some())
     {
         return Ok(Vec::new());
     }
@@ -144,13 +148,16 @@ pub(super) async fn restore(
         .filter(|it| it.is_local_and_bound() && !it.is_excluded)
         .collect();
     let total = unseen.len();
-    let mut is_complete = !files.hosts.is_empty();
+    let (mut is_complete, mut lacking) = (!files.hosts.is_empty(), Vec::new());
     for (host, result) in files.hosts.iter().zip(files.on_each_host(false).await) {
         match result {
             Ok(restorations) => {
                 for restoration in restorations {
                     unseen.retain(|it| it.claim != restoration.claim);
                     job.report_notice("volume", &restoration.to_string())?;
+                    if matches!(restoration.result, RestoreResult::NoBackup) {
+                        lacking.push(restoration.claim);
+                    }
                 }
             }
             // A connection that broke only once would let the node start without its files.
@@ -177,6 +184,9 @@ pub(super) async fn restore(
         .hint("check `volume_backup.repository` and the names of the hosts")
         .hint(WITHOUT_FILES));
     }
+    if !lacking.is_empty() {
+        return Err(refuse_lacking(&files, &lacking));
+    }
     for volume in unseen.iter().filter(|_| !files.hosts.is_empty()) {
         job.report_notice(
             "volume",
@@ -184,4 +194,16 @@ pub(super) async fn restore(
         )?;
     }
     Ok(())
+}
+
+/// A repository that is wrong for one node looks the same as a volume that is newer than all backups.
+fn refuse_lacking(files: &FileRestore<'_>, claims: &[String]) -> Failure {
+    let message = format!("there are neither files nor a complete backup of {}", claims.join(", "));
+    let skipped = files.hosts.iter().flat_map(|it| skipped_claims(&Engine::new(), &it.host.vars));
+    let all: BTreeSet<String> = skipped.chain(claims.iter().cloned()).collect();
+    let except = format!("-e volume_restore_except={}", Vec::from_iter(all).join(","));
+    let check = Remedy::manual("check the disks and `volume_backup.repository` of their nodes");
+    Refusal::new(message, check.then_again())
+        .or(Remedy::again_with(&except).when("those files are lost"))
+        .into()
 }

@@ -8,8 +8,10 @@ use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView, expired_snapshots};
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::risk::{Harm, Risk};
 
 use super::error::SnapshotError;
+use super::lineage::Lineage;
 use super::list::verify_snapshot;
 use super::stores::{S3, SnapshotStores, StoredSnapshot, place_of};
 use super::{SnapshotEvent, SnapshotList, settings};
@@ -53,7 +55,7 @@ pub async fn remove(
     let inventory = context.inventory()?;
     let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
     let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
-    let listed = stores.list().await;
+    let mut listed = stores.list().await;
     let is_in_location =
         |snapshot: &&StoredSnapshot| from.is_none_or(|location| location == snapshot.place);
     let mut selected = Vec::new();
@@ -66,9 +68,37 @@ pub async fn remove(
         }
         selected.extend(matching);
     }
+    verify_what_stays(context, &mut stores, &mut listed, &selected).await;
     OperationRequest::new(context, OperationSpec::REMOVE_SNAPSHOTS, &inventory)
         .run(async |operation| confirm_and_remove(operation, stores, &listed, selected).await)
         .await
+}
+
+/// Marks the damage of the cluster's newest snapshots besides the `selected` ones, until one is intact. A listing reads
+/// only headers.
+async fn verify_what_stays(
+    context: &Context,
+    stores: &mut SnapshotStores,
+    listed: &mut [StoredSnapshot],
+    selected: &[StoredSnapshot],
+) {
+    let (lineage, removed) = (stores.lineage().await, places_and_names(selected));
+    for kept in listed.iter_mut().rev() {
+        let is_removed = removed.contains(&(&kept.place, &kept.view.name));
+        if is_removed || kept.view.problem.is_some() || lineage.is_foreign(&kept.view) {
+            continue;
+        }
+        let verified = verify_snapshot(context, stores, kept.clone()).await;
+        kept.view.problem =
+            verified.map_or_else(|| Some("unreadable".to_owned()), |it| it.view.problem);
+        if kept.view.problem.is_none() {
+            return;
+        }
+    }
+}
+
+fn places_and_names(snapshots: &[StoredSnapshot]) -> BTreeSet<(&String, &String)> {
+    snapshots.iter().map(|it| (&it.place, &it.view.name)).collect()
 }
 
 /// Removes the oldest snapshots, counted separately for each server on its disk and in S3.
@@ -147,6 +177,22 @@ pub(super) async fn expired(
     selected
 }
 
+/// Returns a good snapshot among the `selected` ones whose cluster would have none left. Several
+/// clusters may share a folder.
+fn last_of_a_cluster<'a>(
+    listed: &[StoredSnapshot],
+    selected: &'a [StoredSnapshot],
+    lineage: &Lineage,
+) -> Option<&'a StoredSnapshot> {
+    let is_good = |snapshot: &&StoredSnapshot| snapshot.view.problem.is_none();
+    let other_cluster =
+        |view: &SnapshotView| lineage.is_foreign(view).then(|| view.cluster_id.clone());
+    let removed = places_and_names(selected);
+    let kept = listed.iter().filter(|it| !removed.contains(&(&it.place, &it.view.name)));
+    let covered: BTreeSet<_> = kept.filter(is_good).map(|it| other_cluster(&it.view)).collect();
+    selected.iter().filter(is_good).rfind(|it| !covered.contains(&other_cluster(&it.view)))
+}
+
 async fn confirm_and_remove(
     operation: &Operation<'_>,
     mut stores: SnapshotStores,
@@ -158,20 +204,11 @@ async fn confirm_and_remove(
     context
         .observer()
         .snapshot_event(&SnapshotEvent::RemovalPlanned { snapshots: &selected, check })?;
-    let is_intact = |snapshot: &&StoredSnapshot| snapshot.view.problem.is_none();
-    let is_retained = |snapshot: &&StoredSnapshot| {
-        !selected.iter().any(|to_remove| {
-            to_remove.place == snapshot.place && to_remove.view.name == snapshot.view.name
-        })
-    };
-    let is_last = selected.iter().any(|it| is_intact(&it))
-        && !listed.iter().filter(is_retained).any(|it| is_intact(&it));
-    if is_last && !context.options.allow_no_snapshot {
-        let save = Remedy::manual("save another with `k3sup-rs snapshot save`").then_again();
-        return Err(Refusal::new("no good snapshot of this cluster would be left", save)
-            .or(Remedy::again_with("--allow-no-snapshot").when("you need none"))
-            .nothing_changed()
-            .into());
+    if let Some(last) = last_of_a_cluster(listed, &selected, &stores.lineage().await) {
+        let message = format!("{} is the last good snapshot of its cluster", last.view.name);
+        let save = Remedy::run("snapshot save").then_again().when("that is this cluster");
+        let refusal = Refusal::new(message, save).nothing_changed();
+        context.require_consent(Harm::new(Risk::LastSnapshot, refusal))?;
     }
     if check {
         return Ok(RemoveOutcome::Planned(SnapshotList {

@@ -152,27 +152,39 @@ async fn test(
     Ok(failure.is_none())
 }
 
-/// Returns a note for a restore onto empty hosts, which may be a drill beside the running cluster.
+/// The S3 folder to which a cluster will write that is restored onto empty hosts.
+pub(crate) struct Folder {
+    pub(crate) url: String,
+    /// Whether its retention would delete the original's snapshots. Only K3s prunes what others have saved.
+    pub(crate) prunes_original: bool,
+}
+
+/// Refuses the folder of another cluster, before `snapshot` is restored onto empty hosts.
 pub(crate) async fn before_restore(
     inventory: &Inventory,
     settings: &SnapshotSettings,
-) -> Result<Option<String>, Failure> {
+    snapshot: &SnapshotView,
+) -> Result<Option<Folder>, Failure> {
     let Some(S3Config { bucket, folder, .. }) = &settings.s3 else { return Ok(None) };
-    let url = format!("s3://{bucket}/{folder}");
-    let url = url.trim_end_matches('/');
+    let url = format!("s3://{bucket}/{folder}").trim_end_matches('/').to_owned();
     let is_k3s = inventory.distribution == Distribution::K3s;
-    let advice = format!("set another `snapshot.s3.folder`, and restore the snapshot {url}/NAME");
-    if let Some(config) = with_keys(settings).filter(|_| is_k3s)
-        && let Ok(Some(owner)) = async { s3_probe::open(config)?.read_marker(OWNER).await }.await
-        && owner != inventory.cluster_name
+    let owner = match with_keys(settings).filter(|_| is_k3s) {
+        Some(config) => async { s3_probe::open(config)?.read_marker(OWNER).await }.await,
+        None => Ok(None),
+    };
+    if let Ok(Some(owner)) = &owner
+        && *owner != inventory.cluster_name
     {
-        let remedy = Remedy::manual(advice).then_again();
-        return Err(Refusal::new(s3_probe::shared_folder(&owner), remedy)
-            .unchanged(UNTOUCHED)
-            .into());
+        let advice =
+            format!("set another `snapshot.s3.folder`, and restore the snapshot {url}/NAME");
+        return Err(Refusal::new(
+            s3_probe::shared_folder(owner),
+            Remedy::manual(advice).then_again(),
+        )
+        .unchanged(UNTOUCHED)
+        .into());
     }
-    let pruned = if is_k3s { "ALL" } else { "its own" };
-    Ok(Some(format!(
-        "the restored cluster will write to {url}, and prune {pruned} snapshots there; for a drill, {advice}"
-    )))
+    let is_from_there = snapshot.location.rsplit_once('/').is_some_and(|it| it.0 == url);
+    let prunes_original = is_k3s && (is_from_there || !matches!(owner, Ok(None)));
+    Ok(Some(Folder { url, prunes_original }))
 }

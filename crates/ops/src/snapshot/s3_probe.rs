@@ -62,9 +62,12 @@ impl S3Probe {
         folder.config.timeout = folder.config.timeout.min(TIMEOUT);
         result.snapshots = folder.open().await?.list().await?;
         let bucket = Bucket::open(&folder.config)?;
-        // Keys that can only upload cannot tell.
         let owner = match &self.owner {
-            Some(cluster) => bucket.read_marker(OWNER).await.ok().map(|owner| (cluster, owner)),
+            Some(cluster) => match bucket.read_marker(OWNER).await {
+                // Keys that can only upload cannot tell.
+                Err(S3Error::Denied { .. }) => None,
+                owner => Some((cluster, owner?)),
+            },
             None => None,
         };
         let is_other = |it: &&String| {

@@ -7,6 +7,7 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::risk::{Harm, Risk};
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_runner::volumes::restores_files;
 use k3sup_rs_volumes::{
@@ -18,6 +19,7 @@ use super::placement::Placement;
 use super::report::{self, Evidence};
 use super::restore::{FileRestore, includes_files};
 use crate::journal::now_unix_s;
+use crate::server::ServerSession;
 use crate::{Context, kubernetes, units};
 
 /// The effect of a command on a node's volumes.
@@ -48,9 +50,7 @@ pub(crate) async fn announce(
     }
     let connector = context.connector(inventory)?;
     let Ok(mut placement) = Placement::observe(inventory, &connector).await else {
-        let effect = if matches!(fate, Fate::Erased) { "are DELETED" } else { "stay there" };
-        context.warning(&format!("note: no API server lists the volumes; any files in the data directory's `storage` {effect}"));
-        return Ok(Vec::new());
+        return without_list(context, inventory, names, fate).await.map(|()| Vec::new());
     };
     let with_volumes = |name: &&str| {
         let host = inventory.host(name);
@@ -87,15 +87,37 @@ pub(crate) async fn announce(
             stranded.extend((stays_behind && !volume.is_released).then_some(&*volume.claim));
         }
     }
-    if !stranded.is_empty() && !context.options.allow_stranded_data {
+    if !stranded.is_empty() {
         let message = format!("no node would have the files of {}", stranded.join(", "));
         let relocate = Remedy::manual("move them to another node, or delete these claims");
-        return Err(Refusal::new(message, relocate.then_again())
-            .or(Remedy::again_with("--allow-stranded-data").to("leave them on the old host"))
-            .unchanged("no node was changed")
-            .into());
+        let refusal = Refusal::new(message, relocate.then_again()).unchanged("no node was changed");
+        context.require_consent(Harm::new(Risk::StrandedData, refusal))?;
     }
     Ok(placement.volumes.into_iter().map(|it| it.path).collect())
+}
+
+/// Judges by the data directory alone, because no API server lists the volumes.
+async fn without_list(
+    context: &Context,
+    inventory: &Inventory,
+    names: &[&str],
+    fate: Fate,
+) -> Result<(), Failure> {
+    let effect = if fate == Fate::Erased { "are DELETED" } else { "stay there" };
+    context.warning(&format!("note: no API server lists the volumes; any files in the data directory's `storage` {effect}"));
+    let hosts = names.iter().filter_map(|name| inventory.host(name));
+    for host in hosts.filter(|_| matches!(fate, Fate::Stranded | Fate::Moved)) {
+        let mut session =
+            ServerSession::open(inventory, &context.connector(inventory)?, host).await?;
+        let storage = format!("{}/storage", session.location.layout.data_dir);
+        if !session.client.list_dir(storage.clone()).await?.is_empty() {
+            let message = format!("no node might have the files in {}:{storage}", host.name);
+            let repair = Remedy::up().which("starts the API").then_again();
+            let refusal = Refusal::new(message, repair).unchanged("no node was changed");
+            context.require_consent(Harm::new(Risk::StrandedData, refusal))?;
+        }
+    }
+    Ok(())
 }
 
 /// Backs up the volumes on the host `name`, whose `node` moves to another machine.

@@ -17,7 +17,7 @@ use crate::kubernetes;
 #[derive(Clone, Default)]
 pub(crate) struct Placement {
     pub(crate) volumes: Vec<Volume>,
-    pub(super) nodes: Vec<Json>,
+    pub(crate) nodes: Vec<Json>,
 }
 
 /// A host, and the local volumes that may have files on it.

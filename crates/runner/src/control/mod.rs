@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use chrono::{DateTime, FixedOffset, Local, Utc};
 use k3sup_rs_ansible::config::Config;
-use k3sup_rs_ansible::inventory::{is_secret_name, secret_texts};
+use k3sup_rs_ansible::inventory::secret_texts;
 use k3sup_rs_ansible::template::{
     InputTrace, LookupContext, PathMetadata, PluginKind, UrlLookupRequest, UrlTransport,
 };
@@ -228,7 +228,7 @@ impl LookupContext for ControlMachine {
 
     fn environment(&self, name: &str) -> Option<String> {
         let value = std::env::var(name).ok()?;
-        if is_secret_name(name) || is_credential_name(name) {
+        if is_credential_name(name) {
             self.add_plaintext(&format!("${name}"), &Secret::new(&*value));
         }
         Some(value)

@@ -8,6 +8,7 @@ use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule, node_of};
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::quorum::quorum;
+use k3sup_rs_core::risk::Risk;
 
 use super::identity::{
     ClusterIdentity, Comparison, Discrepancy, DiscrepancyKind, Evidence, HostEvidence, compare,
@@ -145,7 +146,7 @@ pub(super) fn judge(
     if policy == IdentityPolicy::Erases && (is_whole || !strangers.is_empty()) {
         check_other_members(run, &evidence, &comparison)?;
     }
-    if policy == IdentityPolicy::NewMembers && !envelope.accepts_inventory {
+    if policy == IdentityPolicy::NewMembers && !envelope.accepts(Risk::Slip) {
         require_all_members(run, &evidence)?;
     }
     Ok((comparison, strangers))
@@ -225,7 +226,7 @@ pub(super) async fn admit(
     envelope.state.lock().observed = observation.clone();
     let (comparison, strangers) = judge(run, envelope, &observation)?;
     if envelope.spec.identity == IdentityPolicy::Erases {
-        super::missing_disks::refuse(run).await?;
+        super::missing_disks::before_erasing(run).await?;
     }
     let (history, digest_key) = observation.history();
     let mut others = unfinished::find(run, &history);

@@ -4,8 +4,9 @@ use k3sup_rs_cluster::bootstrap::Action;
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::risk::{Harm, Risk};
 
-use super::consent::{self, Risk};
+use super::consent;
 use super::{Envelope, SafetySnapshot};
 use crate::Run;
 use crate::token::configured_token;
@@ -65,7 +66,7 @@ pub(super) async fn check(
             Refusal::new(message, put_back).or(restore)
         }
     };
-    consent::require(run, envelope, Risk::EmptyCluster, refusal)
+    consent::require(run, envelope, Harm::new(Risk::EmptyCluster, refusal.nothing_changed()))
 }
 
 /// Refuses to join the agents to a cluster that a server has created by itself, at a boot without its data. They would

@@ -1,19 +1,47 @@
-//! Keeps `reset` from reporting data as erased that is on a disk which is not mounted.
+//! Refuses the commands that would take the empty mount point of a disk for that disk.
 
 use k3sup_rs_core::advice::{Refusal, Remedy};
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::fs::local_mounts::DeclaredMount;
 
 use crate::Run;
-use crate::survey::inspection::find_missing_disks;
+use crate::survey::inspection::{find_missing_disks, snapshot_directory, store_directory};
 
-pub(super) async fn refuse(run: &mut Run<'_>) -> Result<(), Failure> {
-    let Some((host, disk)) = find_missing_disks(run).await.pop_first() else { return Ok(()) };
+/// Keeps `reset` from reporting data as erased that stays.
+pub(super) async fn before_erasing(run: &mut Run<'_>) -> Result<(), Failure> {
+    let missing = find_missing_disks(run, |_, _, layout| Some(store_directory(layout))).await;
+    missing
+        .first_key_value()
+        .map_or(Ok(()), |it| Err(refuse(it, "the data on that disk would stay")))
+}
+
+/// Keeps the inventory from ending the snapshots. A repair must not wait for their disk, so only a directory
+/// that `is_new` does.
+pub(super) async fn check_snapshot_directory(
+    run: &mut Run<'_>,
+    is_new: bool,
+) -> Result<(), Failure> {
+    let mut paths = run.hosts.iter().filter_map(|host| snapshot_directory(run, host));
+    if let Some(path) = paths.find(|path| !path.starts_with('/')) {
+        let message = format!(
+            "`etcd-snapshot-dir` is the relative path {path}, in which no command finds snapshots"
+        );
+        return Err(Failure::new(ExitCode::BadInput, message)
+            .hint("use an absolute path; nothing was changed"));
+    }
+    if !is_new {
+        return Ok(());
+    }
+    let missing = find_missing_disks(run, |run, host, _| snapshot_directory(run, host)).await;
+    missing.first_key_value().map_or(Ok(()), |it| Err(refuse(it, "no snapshot would be saved")))
+}
+
+fn refuse((host, disk): (&String, &DeclaredMount), effect: &str) -> Failure {
     let ((program, arguments), point) = (disk.command(), disk.point.display());
-    let message = format!("{host}: {point} is not mounted, so the data on that disk would stay");
-    let mount = format!("mount it: `{program} {}`", shell_words::join(arguments));
+    let mount = Remedy::manual(format!("mount it: `{program} {}`", shell_words::join(arguments)));
     let release = Remedy::manual("remove its entry from /etc/fstab, or its mount unit");
-    Err(Refusal::new(message, Remedy::manual(mount).then_again())
+    Refusal::new(format!("{host}: {point} is not mounted, so {effect}"), mount.then_again())
         .or(release.then_again().when("the disk is lost"))
         .nothing_changed()
-        .into())
+        .into()
 }

@@ -29,6 +29,7 @@ mod inspect;
 mod lost_data;
 mod missing_disks;
 mod observation;
+mod packaged_edits;
 mod plan;
 pub(crate) mod progress;
 mod project;
@@ -56,6 +57,7 @@ use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::risk::Risk;
 pub(crate) use observation::reads;
 use parking_lot::Mutex;
 pub use plan::ChangePlan;
@@ -86,16 +88,8 @@ pub struct Envelope {
     pub command_line: String,
     /// The nodes that leave the cluster, separated by commas, or the namespace that is restored.
     pub subject: Option<String>,
-    /// Whether the user accepts the inventory despite evidence of a slip.
-    pub accepts_inventory: bool,
-    /// Whether the user wants to revert a later commit of the inventory.
-    pub allows_older_checkout: bool,
-    /// Whether to apply an edit after which an application starts without its files.
-    pub allows_stranded_data: bool,
-    /// Whether the user wants an empty cluster in the place of one whose data no server has.
-    pub allows_empty_cluster: bool,
-    /// Whether a change may proceed if its safety snapshot fails.
-    pub allows_no_snapshot: bool,
+    /// The risks that the user has accepted by their options.
+    pub accepted_risks: BTreeSet<Risk>,
     /// Whether the user wants the changes even if they harm the applications.
     pub keeps_changes: bool,
     /// Whether the user wants to be asked nothing. That accepts no risk.
@@ -152,11 +146,7 @@ impl Envelope {
             inventory,
             command_line: spec.command.to_owned(),
             subject: None,
-            accepts_inventory: false,
-            allows_older_checkout: false,
-            allows_stranded_data: false,
-            allows_empty_cluster: false,
-            allows_no_snapshot: false,
+            accepted_risks: BTreeSet::new(),
             keeps_changes: false,
             assume_yes: false,
             from_cluster: None,
@@ -201,6 +191,18 @@ impl Envelope {
         let observed = &self.state.lock().observed;
         observed.installed.is_empty()
             && self.inventory.servers().all(|server| observed.records.contains_key(&server.name))
+    }
+
+    /// Returns whether the user has accepted `risk` by its option.
+    pub fn accepts(&self, risk: Risk) -> bool {
+        self.accepted_risks.contains(&risk)
+    }
+
+    /// Returns the last time at which the hosts record the start of the command `spec`.
+    pub fn last_start_of(&self, spec: &OperationSpec) -> Option<u64> {
+        let state = self.state.lock();
+        let mut operations = state.history.operations.iter();
+        operations.rfind(|it| it.command == spec.command).map(|it| it.started_unix_s)
     }
 
     /// Completes the command's goal.

@@ -10,8 +10,9 @@ use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::snapshots::CHANGE_SAFETY_RETENTION;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::risk::{Harm, Risk};
 
-use super::consent::{self, Risk};
+use super::consent;
 use super::goal::Goal;
 use super::history::{History, OperationRecord};
 use super::identity::HostIdentity;
@@ -21,6 +22,7 @@ use super::{Envelope, SafetySnapshot, State};
 use crate::hosts::host::HostRun;
 use crate::operator::owner;
 use crate::phases::has_phase;
+use crate::phases::repair::gets_release;
 use crate::{Phase, Run};
 
 /// The number of lines of a plan that the history keeps.
@@ -119,6 +121,10 @@ pub(super) async fn start(
     // A run that ends at its snapshot must not count as an attempt.
     if needs_snapshot && is_serving {
         save_snapshot(run, envelope, snapshot).await?;
+    } else if needs_snapshot && run.hosts.iter().any(|it| it.is_server() && gets_release(run, it)) {
+        let message = "an upgrade cannot be undone, and no snapshot is saved of SQLite or an external datastore";
+        let refusal = Refusal::new(message, Remedy::manual("back up the datastore yourself"));
+        consent::require(run, envelope, Harm::new(Risk::NoSnapshot, refusal.nothing_changed()))?;
     }
     {
         let mut state = envelope.state.lock();
@@ -142,12 +148,8 @@ async fn save_snapshot(
         return Ok(());
     }
     let repair = Remedy::manual("remove that cause").then_again();
-    consent::require(
-        run,
-        envelope,
-        Risk::NoSnapshot,
-        Refusal::new(run.context.masker.mask(&message), repair),
-    )
+    let refusal = Refusal::new(run.context.masker.mask(&message), repair).nothing_changed();
+    consent::require(run, envelope, Harm::new(Risk::NoSnapshot, refusal))
 }
 
 /// Refuses to carry out a plan that predates another operator's change.

@@ -6,13 +6,37 @@ use k3sup_rs_core::error::Failure;
 
 use super::hazards::kubelet;
 use super::spec::RestartPolicy;
+use super::{Envelope, packaged_edits};
 use crate::hosts::host::HostRun;
 use crate::phases::outages::files::{refuse_missing_files, warn_of_hand_mounts};
 use crate::transaction::keeps_changes;
 use crate::{RestartKind, Run};
 
-/// Fails if a node would not start again. `planned` are the hosts that the plan restarts, if there is one.
+/// Fails if a node would not start again, or would undo an edit. `planned` are the hosts that the plan restarts,
+/// if there is one.
 pub(super) async fn check(
+    run: &mut Run<'_>,
+    envelope: &Envelope,
+    planned: &[String],
+) -> Result<(), Failure> {
+    let policy = envelope.spec.restarts;
+    check_starts(run, policy, planned).await?;
+    let restarts = |host: &HostRun| match policy {
+        RestartPolicy::Nodes(_) | RestartPolicy::K3sNodes(_) | RestartPolicy::K3sServers(_) => {
+            !host.observe_only
+        }
+        RestartPolicy::Planned => planned.iter().any(|it| it == host.name()),
+        // An outage does not wait.
+        RestartPolicy::Outage | RestartPolicy::Never(_) => false,
+    };
+    let server = run.hosts.iter().position(|host| host.is_server() && restarts(host));
+    match server.filter(|_| run.fleet.distribution == Distribution::K3s) {
+        Some(index) => packaged_edits::check(run, envelope, index).await,
+        None => Ok(()),
+    }
+}
+
+async fn check_starts(
     run: &mut Run<'_>,
     policy: RestartPolicy,
     planned: &[String],

@@ -8,12 +8,13 @@ use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::risk::{Harm, Risk};
 use k3sup_rs_distribution::RunState as _;
 use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::json;
 
 use super::applied::{AppliedRecord, Difference, DigestKey, Input, Slip, SlipSearch, Target};
-use super::consent::{self, Risk};
+use super::consent;
 use super::forecast::{Forecast, expiring_snapshots, forecast};
 use super::git::Commit;
 use super::history::format_time;
@@ -97,6 +98,10 @@ pub(super) async fn review(
     slips.extend(lost_retention.into_iter().flatten());
     stop_at_slips(run, envelope, &slips, &previous)?;
     stop_at_lost_storage(run, envelope, &lost_storage)?;
+    if playbook.is_some() {
+        let moves = plan.settings.iter().any(|it| it.name == "config.etcd-snapshot-dir");
+        super::missing_disks::check_snapshot_directory(run, installed.is_empty() || moves).await?;
+    }
     let (nodes, others): (Vec<_>, Vec<_>) =
         plan.objects.values().flatten().partition(|object| object.starts_with("Node "));
     if !nodes.is_empty() {
@@ -114,7 +119,7 @@ pub(super) async fn review(
         check_drains(run, plan.nodes.get("restart").map_or(&[], Vec::as_slice)).await?;
     }
     if let Some(restarting) = plan.nodes.get("restart") {
-        restarts::check(run, envelope.spec.restarts, restarting).await?;
+        restarts::check(run, envelope, restarting).await?;
         refuse_overridden_changes(run, restarting).await?;
         let workloads = applications.as_ref().map_or(&[][..], |it| &it.workloads);
         canary::rank_agents(run, restarting, workloads);
@@ -189,7 +194,7 @@ pub(super) async fn find_cause(
     envelope: &Envelope,
     failure: Failure,
 ) -> Failure {
-    let is_reviewed = envelope.spec.settings.compares() && !envelope.accepts_inventory;
+    let is_reviewed = envelope.spec.settings.compares() && !envelope.accepts(Risk::Slip);
     if !is_reviewed || failure.code == ExitCode::Interrupted {
         return failure;
     }
@@ -212,7 +217,8 @@ pub(super) async fn find_cause(
     if slips.is_empty() {
         return failure;
     }
-    let mut refusal = Risk::Slip.offer(refusal(run, &slips, &previous));
+    let harm = Harm::new(Risk::Slip, refusal(run, &slips, &previous).nothing_changed());
+    let mut refusal = harm.into_failure();
     refusal.hints.push(format!("as it is, the run would also fail: {}", failure.message));
     refusal.hints.retain(|hint| !failure.hints.contains(hint));
     refusal.hints.extend(failure.hints);
@@ -356,7 +362,11 @@ fn stop_at_slips(
     if slips.is_empty() {
         return Ok(());
     }
-    consent::require(run, envelope, Risk::Slip, refusal(run, slips, previous))
+    consent::require(
+        run,
+        envelope,
+        Harm::new(Risk::Slip, refusal(run, slips, previous).nothing_changed()),
+    )
 }
 
 fn stop_at_lost_storage(
@@ -370,7 +380,7 @@ fn stop_at_lost_storage(
     let message = format!("an application would start without its files\n{}", edits.join("\n"));
     let remedy = Remedy::manual("correct the manifests").then_again();
     let refusal = Refusal::new(run.context.masker.mask(&message), remedy);
-    consent::require(run, envelope, Risk::StrandedData, refusal)
+    consent::require(run, envelope, Harm::new(Risk::StrandedData, refusal.nothing_changed()))
 }
 
 fn stop_at_older_checkout(
@@ -402,5 +412,5 @@ fn stop_at_older_checkout(
     );
     let update = Remedy::manual(update).then_again();
     let refusal = Refusal::new(run.context.masker.mask(&message), update);
-    consent::require(run, envelope, Risk::OlderCheckout, refusal)
+    consent::require(run, envelope, Harm::new(Risk::OlderCheckout, refusal.nothing_changed()))
 }

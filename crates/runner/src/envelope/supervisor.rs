@@ -82,7 +82,7 @@ impl<'a> Supervision<'a> {
             let discrepancies = identify::admit(&mut run, envelope).await?;
             identify::warn_of_missed_nodes(&run, envelope, &discrepancies);
             review::review(&mut run, envelope, None).await?;
-            let restarts = restarts::check(&mut run, envelope.spec.restarts, &[]).await;
+            let restarts = restarts::check(&mut run, envelope, &[]).await;
             let start = Start::of(&run, envelope.spec.goal);
             // The host of a node that leaves may be erased or exchanged, so each step locks it.
             run.hosts.retain(|host| {

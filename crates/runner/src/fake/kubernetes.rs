@@ -37,6 +37,11 @@ impl super::FakeWorld {
         if self.lists_volumes && matches!(query, ApiQuery::Get(path) if path.contains("volume")) {
             return ReadResult::Kubernetes(ApiAnswer::Response(Ok(ApiBody("{}".to_owned()))));
         }
+        if let ApiQuery::Get(path) = query
+            && let Some((_, body)) = self.objects.iter().find(|it| path.contains(it.0))
+        {
+            return ReadResult::Kubernetes(ApiAnswer::Response(Ok(ApiBody(body.to_string()))));
+        }
         if let (ApiQuery::WorkloadsRecovered(_), Some(application)) = (query, &self.application)
             && application.is_recorded
         {

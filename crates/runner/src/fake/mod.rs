@@ -52,6 +52,8 @@ pub(super) struct FakeWorld {
     pub(super) application: Option<FakeApplication>,
     /// Whether the API has lists of volumes and claims, which are empty.
     pub(super) lists_volumes: bool,
+    /// The responses of the API, each with a part of the paths that get it.
+    pub(super) objects: Vec<(&'static str, serde_json::Value)>,
     /// The addresses that drop new connections.
     pub(super) blocked_addresses: Vec<String>,
     /// The number of readiness checks that the API servers of started nodes have yet to fail.

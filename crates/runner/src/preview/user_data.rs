@@ -1,10 +1,10 @@
 //! Collects the files that `up` would write to a new node, for the templates of user data.
 
-use k3sup_rs_ansible::inventory::is_secret_name;
 use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::template::{RenderedText, Var, Vars};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::secret::is_secret_name;
 use serde_json::{Value as Json, json};
 
 use super::bad_input;

@@ -102,19 +102,28 @@ pub(crate) async fn find_hand_mounts(run: &mut Run<'_>) -> BTreeMap<String, Vec<
     read_until_known(run, inspect).await
 }
 
-/// Returns, for each targeted node, the declared disk of its data that is not mounted.
-pub(crate) async fn find_missing_disks(run: &mut Run<'_>) -> BTreeMap<String, DeclaredMount> {
+/// Returns, for each targeted node, the declared disk of its `directory` that is not mounted.
+pub(crate) async fn find_missing_disks(
+    run: &mut Run<'_>,
+    directory: impl Fn(&Run<'_>, &HostRun, &Layout) -> Option<String>,
+) -> BTreeMap<String, DeclaredMount> {
     let inspect =
         |run: &Run<'_>, index: usize, location: &NodeLocation, reader: &mut Reader<'_>| {
-            run.hosts.get(index).filter(|it| it.lab_root().is_empty() && !it.observe_only)?;
-            missing_data_mount(location, reader)
+            let host =
+                run.hosts.get(index).filter(|it| it.lab_root().is_empty() && !it.observe_only)?;
+            boot_disks::missing_above(&directory(run, host, &location.layout)?, reader)
         };
     read_until_known(run, inspect).await
 }
 
-fn missing_data_mount(location: &NodeLocation, reader: &mut Reader<'_>) -> Option<DeclaredMount> {
-    // The store may have a disk of its own, below the data directory.
-    boot_disks::missing_above(&format!("{}/server/db/etcd", location.layout.data_dir), reader)
+/// Returns the directory of the store, which may have a disk of its own below the data directory.
+pub(crate) fn store_directory(layout: &Layout) -> String {
+    format!("{}/server/db/etcd", layout.data_dir)
+}
+
+/// Returns the directory in which the inventory tells a server to save its snapshots.
+pub(crate) fn snapshot_directory(run: &Run<'_>, host: &HostRun) -> Option<String> {
+    config_value(&run.context, host, "etcd-snapshot-dir").filter(|_| host.is_server())
 }
 
 /// Calls `inspect` with the index of each reachable host, and again after each round of its reads.
@@ -180,7 +189,8 @@ fn inspect_host(
         }
     }
     if host.lab_root().is_empty() {
-        inspection.missing_data_mount = missing_data_mount(location, reader);
+        inspection.missing_data_mount =
+            boot_disks::missing_above(&store_directory(&location.layout), reader);
         inspection.missing_mount =
             inspection.missing_data_mount.as_ref().map(|it| it.point.display().to_string());
         inspection.data_mount = data_mount(&location.layout, reader);

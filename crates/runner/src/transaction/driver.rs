@@ -11,9 +11,7 @@ use super::heartbeats::Heartbeats;
 use super::judge::{self, Subject, Verified};
 use super::node::{Kind, Node, Setback};
 use super::stage::{Stage, StepFailure};
-use super::{
-    api, applies, batches, conditions, drains, drop_ins, metadata, packaged, rollout, steps,
-};
+use super::{api, applies, batches, conditions, drains, drop_ins, metadata, rollout, steps};
 use crate::Run;
 use crate::envelope::progress;
 use crate::event::Event;
@@ -59,9 +57,6 @@ impl Driver<'_, '_, '_> {
         for node in &mut self.nodes {
             if node.interrupts() && !matches!(node.kind, Kind::Reload | Kind::Repair) {
                 node.edited_drop_ins = drop_ins::find(run, node.index).await;
-            }
-            if node.is_k3s && node.interrupts_server() {
-                packaged::warn_of_edits(run).await;
             }
             if judged.contains(&node.index) {
                 metadata::remove_taints(run).await?;

@@ -11,7 +11,6 @@
 //! | `drains` | Refuses a drain that can never complete |
 //! | `conditions` | Waits for replicated storage and the inventory's conditions |
 //! | `drop_ins` | Undoes the edits of the user's own files on a host |
-//! | `packaged` | Warns of edits that the start of a K3s server undoes |
 //! | `rollout` | Keeps the previous files of the nodes that have passed |
 //! | `metadata` | Labels and taints |
 //! | `undeclared` | Stops and starts outside a `node_disruption` |
@@ -32,7 +31,6 @@ mod host_paths;
 mod judge;
 mod metadata;
 mod node;
-mod packaged;
 mod planner;
 pub(crate) mod ports;
 mod record;
@@ -87,8 +85,6 @@ pub(crate) struct Transactions {
     gate: conditions::Gate,
     /// Whether every node that got new settings has verifiably returned to its previous ones.
     pub(crate) is_undone: bool,
-    /// Whether the run has looked for edits that the start of a K3s server undoes.
-    has_checked_packaged: bool,
     /// Whether the current task is one of the driver's.
     is_driving: bool,
     /// Whether the run disrupts no node, and its objects may repair the harm of an earlier run. That

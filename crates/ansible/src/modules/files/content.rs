@@ -12,7 +12,6 @@ use k3sup_rs_cluster::protocol::{
 use k3sup_rs_core::secret::Secret;
 use sha1::Digest as _;
 
-use crate::inventory::is_secret_name;
 use crate::modules::args::Attributes;
 use crate::modules::diff::{Diff, DiffSide, PUBLIC_VALUES, has_settings};
 use crate::modules::types::{
@@ -216,7 +215,7 @@ pub(super) fn is_private(facts: &PathFacts) -> bool {
 /// Returns whether the name of a file, such as `db-password` or `api.token`, says that it is one secret.
 fn holds_a_credential(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or(path).trim_suffix(".txt").replace('.', "_");
-    is_secret_name(&name) || is_credential_name(&name) || name.ends_with("_key")
+    is_credential_name(&name) || name.ends_with("_key")
 }
 
 fn before(

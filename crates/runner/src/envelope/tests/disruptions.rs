@@ -607,3 +607,32 @@ fn unreadable_applications_are_neither_deployed_nor_without_node_ports() {
     project.write(SITE, "config: {kube-proxy-arg: [nodeport-addresses=192.0.2.0/24]}");
     project.assert_refused("the node ports of s1 would close");
 }
+
+#[test]
+fn a_restart_of_k3s_undoes_no_edit_without_consent() {
+    let cluster = serving(Distribution::K3s, &["s1", "s2"]);
+    let map = serde_json::json!({ "metadata": {
+        "name": "local-path-config",
+        "annotations": {
+            "objectset.rio.cattle.io/owner-gvk": "k3s.cattle.io/v1, Kind=Addon",
+            "objectset.rio.cattle.io/owner-name": "local-storage",
+        },
+        "managedFields": [{ "manager": "kubectl-edit", "fieldsV1": { "f:data": { "f:setup": {} } } }],
+    } });
+    cluster
+        .world()
+        .objects
+        .push(("configmaps?labelSelector", serde_json::json!({ "items": [map] })));
+    cluster.write(SITE, "config: {tls-san: [a.test]}");
+    let [mut refused, mut accepted, mut skipped] = [(); 3].map(|()| cluster.fork());
+    refused.assert_refused("local-path-config was edited with kubectl");
+    accepted.accepted_risks.insert(Risk::LostEdits);
+    accepted.up().unwrap();
+    for host in ["s1", "s2"] {
+        let data = skipped.world().layout(host).data_dir;
+        let file = crate::fake::FakeFile { content: Some("".into()), mode: 0o600 };
+        let path = format!("{data}/server/manifests/local-storage.yaml.skip");
+        skipped.world().host(host).files.insert(path, file);
+    }
+    skipped.up().unwrap();
+}

@@ -77,9 +77,7 @@ struct Project {
     connector: FakeConnector,
     options: Options,
     extra: ExtraVars,
-    accepts_inventory: bool,
-    allows_older_checkout: bool,
-    allows_empty_cluster: bool,
+    accepted_risks: BTreeSet<Risk>,
     assume_yes: bool,
     keeps_changes: bool,
     from_cluster: Option<&'static str>,
@@ -119,9 +117,7 @@ impl Project {
             connector: FakeConnector(Arc::new(Mutex::new(world))),
             options: Options::default(),
             extra: ExtraVars::new(),
-            accepts_inventory: false,
-            allows_older_checkout: false,
-            allows_empty_cluster: false,
+            accepted_risks: BTreeSet::new(),
             assume_yes: false,
             keeps_changes: false,
             from_cluster: None,
@@ -199,9 +195,7 @@ impl Project {
         if spec.command == OperationSpec::REBOOT.command {
             envelope.command_line += " --all";
         }
-        envelope.accepts_inventory = self.accepts_inventory;
-        envelope.allows_older_checkout = self.allows_older_checkout;
-        envelope.allows_empty_cluster = self.allows_empty_cluster;
+        envelope.accepted_risks.clone_from(&self.accepted_risks);
         envelope.assume_yes = self.assume_yes;
         envelope.keeps_changes = self.keeps_changes;
         envelope.from_cluster = self.from_cluster.map(str::to_owned);

@@ -230,15 +230,15 @@ fn only_its_option_or_a_yes_at_a_terminal_creates_an_empty_cluster() {
         lost.fork().assert_refused("EMPTY cluster");
 
         let mut project = lost.fork();
-        (project.accepts_inventory, project.keeps_changes, project.options.force) =
-            (true, true, true);
+        project.accepted_risks = [Risk::Slip, Risk::NoSnapshot, Risk::StrandedData].into();
+        (project.keeps_changes, project.options.force) = (true, true);
         (project.assume_yes, project.screen.answer) = (true, Some("y"));
         project.assert_refused("EMPTY cluster");
         (project.assume_yes, project.screen.answer) = (false, Some(""));
         assert_eq!(project.up().unwrap_err().code, ExitCode::Declined);
 
         project.screen.answer = Some("y");
-        lost.allows_empty_cluster = true;
+        lost.accepted_risks.insert(Risk::EmptyCluster);
         assert!(project.up().unwrap().changed && lost.up().unwrap().changed);
     }
 }
@@ -272,7 +272,6 @@ fn the_snapshot_directory_is_not_created_below_a_missing_mount() {
         let is_private = project.world().hosts["s1"].files["/nas/k3s"].mode == 0o700;
         assert_eq!(is_private, distribution == Distribution::Embedded);
         project.write(SITE, "config: {etcd-snapshot-dir: snapshots}");
-        project.up().unwrap();
-        assert!(project.has_warning("use an absolute path"), "{:?}", project.screen.warnings);
+        assert!(project.up().unwrap_err().message.contains("the relative path snapshots"));
     }
 }

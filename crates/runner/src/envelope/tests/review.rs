@@ -159,7 +159,8 @@ fn only_the_flag_or_a_yes_at_a_terminal_accepts_a_slip_and_once_is_enough() {
     assert_eq!(project.up().unwrap_err().code, ExitCode::Declined);
     for (flag, answer) in [(true, None), (false, Some("y"))] {
         let mut project = project.fork();
-        (project.accepts_inventory, project.screen.answer) = (flag, answer);
+        project.accepted_risks.extend(flag.then_some(Risk::Slip));
+        project.screen.answer = answer;
         assert!(project.up().unwrap().changed);
         assert!(!project.fork().up().unwrap().changed);
     }
@@ -232,9 +233,9 @@ fn a_run_on_some_hosts_does_not_hide_a_slip_from_the_others() {
     project.edit(SITE, "snapshot", "snapshto");
     project.options.limit = Some("agents".to_owned());
     project.assert_refused("nothing uses `snapshto`");
-    project.accepts_inventory = true;
+    project.accepted_risks.insert(Risk::Slip);
     project.up().unwrap();
-    (project.options.limit, project.accepts_inventory) = (None, false);
+    (project.options.limit, project.accepted_risks) = (None, BTreeSet::new());
     project.assert_refused("`snapshto` is new");
 }
 
@@ -284,7 +285,7 @@ fn a_first_run_creates_no_cluster_that_a_slip_has_turned_into_another() {
         project.write(SITE, site);
         if let Some(expected) = expected {
             project.assert_refused(expected);
-            project.accepts_inventory = true;
+            project.accepted_risks.insert(Risk::Slip);
         }
         project.up().unwrap_or_else(|failure| panic!("{site}: {failure:?}"));
     }
@@ -337,11 +338,11 @@ fn an_older_checkout_is_refused_with_what_it_reverts() {
     assert_eq!(project.up().unwrap_err().code, ExitCode::Declined);
     project.screen.answer = None;
     project.assert_refused("reverts it: snapshot.retention: 90 → 60");
-    (project.assume_yes, project.accepts_inventory) = (true, true);
+    (project.assume_yes, project.accepted_risks) = (true, [Risk::Slip].into());
     project.assert_refused("reverts it");
-    project.allows_older_checkout = true;
+    project.accepted_risks.insert(Risk::OlderCheckout);
     assert!(project.up().unwrap().changed);
-    project.allows_older_checkout = false;
+    project.accepted_risks.remove(&Risk::OlderCheckout);
     git("checkout -q -");
     project.up().unwrap();
     assert!(!project.has_warning("older"));

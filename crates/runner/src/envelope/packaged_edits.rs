@@ -1,0 +1,98 @@
+//! Keeps the restart of a K3s server from undoing the edits of K3s's own `ConfigMap` objects.
+//!
+//! Each server applies the files in its `manifests` directory again when it starts (K3s `pkg/deploy/controller.go`).
+
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::risk::{Harm, Risk};
+use serde_json::Value as Json;
+
+use super::{Envelope, consent};
+use crate::Run;
+use crate::transaction::api;
+
+/// The keys that K3s's manifests have. It leaves other keys alone.
+const RESET_KEYS: [&str; 5] = ["Corefile", "config.json", "helperPod.yaml", "setup", "teardown"];
+
+const CONFIG_MAPS: &str =
+    "/api/v1/namespaces/kube-system/configmaps?labelSelector=objectset.rio.cattle.io/hash";
+
+/// Checks before the server `index` restarts. If no API responds, the restart is a repair, and goes ahead.
+pub(super) async fn check(
+    run: &mut Run<'_>,
+    envelope: &Envelope,
+    index: usize,
+) -> Result<(), Failure> {
+    let list = api::get(run, CONFIG_MAPS).await.unwrap_or_default();
+    let maps = list.get("items").and_then(Json::as_array).into_iter().flatten();
+    for (name, manifest) in maps.filter_map(edited) {
+        if is_skipped(run, index, manifest).await {
+            continue;
+        }
+        let message = format!(
+            "the ConfigMap kube-system/{name} was edited with kubectl, but K3s resets it whenever a server starts"
+        );
+        let remedy = Remedy::manual(match name {
+            "coredns" => {
+                "put your entries into the ConfigMap kube-system/coredns-custom".to_owned()
+            }
+            _ => format!("create the file server/manifests/{manifest}.yaml.skip on each server"),
+        });
+        let refusal = Refusal::new(message, remedy.to("keep the edit"));
+        let harm = Harm::new(Risk::LostEdits, refusal.nothing_changed());
+        consent::require(run, envelope, harm)?;
+    }
+    Ok(())
+}
+
+/// Returns whether a file on the server `index` keeps K3s from applying `manifest`.
+async fn is_skipped(run: &mut Run<'_>, index: usize, manifest: &str) -> bool {
+    let Some(host) = run.hosts.get_mut(index) else { return false };
+    let Some(location) = run.cluster.locations.get(host.name()) else { return false };
+    let path = format!("{}/server/manifests/{manifest}.yaml.skip", location.layout.data_dir);
+    let (user, read) = (host.observing_user(), Read::Path { path, follow: false, hash: false });
+    let file = host.read_uncached(&run.context, user.as_deref(), read).await;
+    matches!(file, Ok(Ok(ReadResult::Path(Some(_)))))
+}
+
+/// Returns the names of `map` and of its manifest, if it comes from a file of K3s and kubectl has changed its data.
+fn edited(map: &Json) -> Option<(&str, &str)> {
+    let annotation = |name: &str| {
+        map.pointer(&format!("/metadata/annotations/objectset.rio.cattle.io~1{name}"))?.as_str()
+    };
+    let is_edit = |entry: &Json| {
+        let manager = entry.get("manager").and_then(Json::as_str).unwrap_or_default();
+        let has_key = |key: &&str| entry.pointer(&format!("/fieldsV1/f:data/f:{key}")).is_some();
+        manager.starts_with("kubectl") && RESET_KEYS.iter().any(has_key)
+    };
+    let is_edited = map.pointer("/metadata/managedFields")?.as_array()?.iter().any(is_edit);
+    let names = (map.pointer("/metadata/name")?.as_str()?, annotation("owner-name")?);
+    (is_edited && annotation("owner-gvk")?.ends_with("Kind=Addon")).then_some(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_data_that_kubectl_has_written_is_an_edit() {
+        for (manager, key, expected) in [
+            ("kubectl-edit", "f:Corefile", Some(("coredns", "dns"))),
+            ("kubectl-edit", "f:notes", None),
+            ("deploy@server1", "f:Corefile", None),
+        ] {
+            let map = json!({ "metadata": {
+                "name": "coredns",
+                "annotations": {
+                    "objectset.rio.cattle.io/owner-gvk": "k3s.cattle.io/v1, Kind=Addon",
+                    "objectset.rio.cattle.io/owner-name": "dns",
+                },
+                "managedFields": [{ "manager": manager, "fieldsV1": { "f:data": { key: {} } } }],
+            } });
+            assert_eq!(edited(&map), expected, "{manager} {key}");
+        }
+    }
+}
