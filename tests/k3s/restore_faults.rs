@@ -230,7 +230,7 @@ fn a_restore_goes_across_a_ca_rotation() {
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_restore_goes_across_enabling_and_rotating_encryption() {
-    let lab = k3s::lab(3, 0, "");
+    let lab = k3s::lab(3, 0, "    config: {secrets-encryption: false}\n");
     k3s::issue_certificates(&lab);
     let keys = || {
         let read = |host| {
@@ -256,7 +256,7 @@ fn a_restore_goes_across_enabling_and_rotating_encryption() {
     };
     lab.up(&[]);
     save("plaintext");
-    lab.add_vars("    config: {secrets-encryption: true}\n");
+    lab.replace_in_inventory("secrets-encryption: false", "secrets-encryption: true");
     lab.operate_ok(&["secrets-encrypt", "enable"]);
     let old = keys();
     save("encrypted");
@@ -271,7 +271,7 @@ fn a_restore_goes_across_enabling_and_rotating_encryption() {
     assert_eq!(cluster["encryption"]["encryption-config.json"][0], old, "the datastore's keys");
     assert_eq!((keys(), state(&lab).get("keys_apart")), (old, None));
 
-    lab.replace_in_inventory("    config: {secrets-encryption: true}\n", "");
+    lab.replace_in_inventory("secrets-encryption: true", "secrets-encryption: false");
     let printed = lab.refused("up", &[], 2);
     assert!(printed.contains("could not read them"), "{printed}");
 }

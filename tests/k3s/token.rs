@@ -240,7 +240,9 @@ fn new_cas_reach_all_nodes_and_their_tokens_also_when_it_is_killed() {
     let new = read("server1", "var/lib/rancher/k3s/server/token");
     assert_ne!(new, old);
     for host in HOSTS {
-        assert_eq!(read(host, "etc/rancher/k3s/token"), new, "{host}");
+        let token = read(host, "etc/rancher/k3s/token");
+        assert_eq!(token.split("::").next(), new.split("::").next(), "the CA of {host}");
+        assert_eq!(token == new, host != "agent1", "{host}");
     }
     let ca = read("agent1", "var/lib/rancher/k3s/agent/server-ca.crt");
     assert_eq!(ca.matches("BEGIN CERTIFICATE").count(), 4);

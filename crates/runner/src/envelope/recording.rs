@@ -121,7 +121,7 @@ pub(super) async fn start(
     // A run that ends at its snapshot must not count as an attempt.
     if needs_snapshot && is_serving {
         save_snapshot(run, envelope, snapshot).await?;
-    } else if needs_snapshot && run.hosts.iter().any(|it| it.is_server() && gets_release(run, it)) {
+    } else if needs_snapshot && upgrades_a_server(run, envelope) {
         let message = "an upgrade cannot be undone, and no snapshot is saved of SQLite or an external datastore";
         let refusal = Refusal::new(message, Remedy::manual("back up the datastore yourself"));
         consent::require(run, envelope, Harm::new(Risk::NoSnapshot, refusal.nothing_changed()))?;
@@ -134,6 +134,12 @@ pub(super) async fn start(
     }
     write(run, changes(run, envelope, &observation, false)).await;
     Ok(())
+}
+
+/// Only `up` installs the inventory's release on a working node.
+fn upgrades_a_server(run: &Run<'_>, envelope: &Envelope) -> bool {
+    envelope.spec.goal == Goal::Deployed
+        && run.hosts.iter().any(|host| host.is_server() && gets_release(run, host))
 }
 
 async fn save_snapshot(
