@@ -216,12 +216,26 @@ fn a_drop_in_cannot_override_the_plan() {
 #[test]
 fn a_diff_hides_credentials_from_the_environment_and_from_files() {
     let lab = Lab::new(1, 0);
-    std::fs::write(lab.dir.path().join("api.token"), "hunter1").unwrap();
-    lab.add_vars(
-        "    files:\n    - {dest: /etc/api.token, src: api.token}\n    \
-         - {dest: /etc/app.conf, content: \"login {{ lookup('env', 'DB_PASSWORD') }} now\"}\n",
-    );
-    let mut check = lab.command(lab.args("up", &["--check", "--diff"]));
-    let printed = shown(&check.env("DB_PASSWORD", "hunter2").output().unwrap());
+    for (name, text) in [("api.token", "hunter1\n"), ("web.token", "hunter3\n")] {
+        k3sup_rs_core::pki::files::write_private(&lab.dir.path().join(name), text.as_bytes())
+            .unwrap();
+    }
+    let entries = [
+        "dest: /etc/api, src: api.token",
+        "dest: /etc/app.conf, content: \"login {{ lookup('env', 'DB_PASSWORD') }} now\"",
+        "dest: /etc/web, content: \"{{ lookup('file', 'web.token') }}\"",
+    ];
+    lab.add_vars(&format!("    files: [{{{}}}]\n", entries.join("}, {")));
+    let check = || {
+        let mut check = lab.command(lab.args("up", &["--check", "--diff"]));
+        shown(&check.env("DB_PASSWORD", "hunter2").output().unwrap())
+    };
+    let printed = check();
     assert!(printed.contains("+login ******** now") && !printed.contains("hunter"), "{printed}");
+    for entry in entries {
+        let public = format!("{entry}, mode: '0644'");
+        lab.replace_in_inventory(entry, &public);
+        assert!(check().contains("accessible to all users"), "{entry}: {}", check());
+        lab.replace_in_inventory(&public, entry);
+    }
 }

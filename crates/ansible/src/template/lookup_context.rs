@@ -77,6 +77,13 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
         self.open_vault(encrypted).map(|plain| plain.expose().into())
     }
 
+    /// Returns whether `text` has the value of an environment variable, or of a private file, that has been read
+    /// and is named like a credential.
+    fn has_credential(&self, text: &str) -> bool {
+        let _ = text;
+        false
+    }
+
     /// Treats `plain`, which another program has decrypted, like a result of [`Self::open_vault`].
     fn add_plaintext(&self, encrypted: &str, plain: &Secret) {
         let _ = (encrypted, plain);

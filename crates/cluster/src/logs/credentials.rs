@@ -1,5 +1,6 @@
 //! Masks credentials by their form, so that those which the control node does not know are covered.
 
+use std::path::Path;
 use std::sync::LazyLock;
 
 use k3sup_rs_core::secret::{MASK, is_secret_name};
@@ -40,6 +41,13 @@ pub fn mask_credentials(text: &str) -> String {
 pub fn is_credential_name(name: &str) -> bool {
     static ENDING: LazyLock<Option<Regex>> = LazyLock::new(|| Regex::new(&format!("{NAME}$")).ok());
     is_secret_name(name) || ENDING.as_ref().is_some_and(|ending| ending.is_match(name))
+}
+
+/// Returns whether the name of a file, such as `db-password` or `api.token`, says that it holds a credential.
+pub fn is_credential_file(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let name = name.trim_suffix(".txt").replace('.', "_");
+    is_credential_name(&name) || name.ends_with("_key")
 }
 
 /// Returns `text` without the passwords in its URLs. One with a slash differs from a port and a path

@@ -8,6 +8,7 @@ pub use components::{
     CONTAINERD, NODE, SHARED_CODE, component_named_in, containerd_log, node_writer,
 };
 pub use credentials::{
-    is_credential_name, mask_configuration, mask_credentials, mask_url_passwords,
+    is_credential_file, is_credential_name, mask_configuration, mask_credentials,
+    mask_url_passwords,
 };
 pub use time::time_of;

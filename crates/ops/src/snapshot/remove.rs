@@ -204,10 +204,15 @@ async fn confirm_and_remove(
     context
         .observer()
         .snapshot_event(&SnapshotEvent::RemovalPlanned { snapshots: &selected, check })?;
-    if let Some(last) = last_of_a_cluster(listed, &selected, &stores.lineage().await) {
-        let message = format!("{} is the last good snapshot of its cluster", last.view.name);
-        let save = Remedy::run("snapshot save").then_again().when("that is this cluster");
-        let refusal = Refusal::new(message, save).nothing_changed();
+    let lineage = stores.lineage().await;
+    if let Some(last) = last_of_a_cluster(listed, &selected, &lineage) {
+        let (cluster, remedy) = if lineage.is_foreign(&last.view) {
+            (format!("the other cluster {}", last.view.cluster_id), Remedy::manual("leave it out"))
+        } else {
+            ("this cluster".to_owned(), Remedy::run("snapshot save"))
+        };
+        let message = format!("{} is the last good snapshot of {cluster}", last.view.name);
+        let refusal = Refusal::new(message, remedy.then_again()).nothing_changed();
         context.require_consent(Harm::new(Risk::LastSnapshot, refusal))?;
     }
     if check {

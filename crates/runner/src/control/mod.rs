@@ -18,15 +18,18 @@ use k3sup_rs_ansible::inventory::secret_texts;
 use k3sup_rs_ansible::template::{
     InputTrace, LookupContext, PathMetadata, PluginKind, UrlLookupRequest, UrlTransport,
 };
-use k3sup_rs_cluster::logs::is_credential_name;
+use k3sup_rs_cluster::logs::{is_credential_file, is_credential_name};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_core::vault::Vault;
+use k3sup_rs_core::vault::{Vault, is_encrypted};
 use parking_lot::Mutex;
 use plugins::{PluginVariables, Plugins};
 use serde_json::{Map, Value as Json};
 
 /// The maximum size of a file that a template can read, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// The length from which a credential does not occur in other text by chance.
+const CREDENTIAL_BYTES_MIN: usize = 6;
 
 /// The control node, as seen by template lookups and plugins.
 #[derive(Debug)]
@@ -39,6 +42,8 @@ pub struct ControlMachine {
     decrypted: Mutex<HashMap<String, Secret>>,
     /// The texts that reveal the plaintexts.
     vault_values: Mutex<Vec<Secret>>,
+    /// The values for [`LookupContext::has_credential`].
+    credentials: Mutex<Vec<Secret>>,
     config: OnceLock<Result<Config, String>>,
     warnings: Mutex<Warnings>,
     /// Whether a lookup or plugin may have had an effect since the run last asked.
@@ -63,10 +68,24 @@ impl ControlMachine {
             plugins: OnceLock::new(),
             decrypted: Mutex::default(),
             vault_values: Mutex::default(),
+            credentials: Mutex::default(),
             config: OnceLock::new(),
             warnings: Mutex::default(),
             has_side_effects: AtomicBool::new(false),
             trace: InputTrace::default(),
+        }
+    }
+
+    /// Masks `value` from now on. One that `is_private` must also stay out of public files.
+    fn add_credential(&self, value: &str, is_private: bool) {
+        let secret = Secret::new(value.trim());
+        self.add_plaintext(secret.expose(), &secret);
+        let mut credentials = self.credentials.lock();
+        if is_private
+            && secret.expose().len() >= CREDENTIAL_BYTES_MIN
+            && !credentials.contains(&secret)
+        {
+            credentials.push(secret);
         }
     }
 
@@ -96,6 +115,10 @@ impl LookupContext for ControlMachine {
         let plain = self.vault.open(encrypted).map_err(|error| error.to_string())?;
         self.add_plaintext(encrypted, &plain);
         Ok(plain)
+    }
+
+    fn has_credential(&self, text: &str) -> bool {
+        self.credentials.lock().iter().any(|it| text.contains(it.expose()))
     }
 
     fn add_plaintext(&self, encrypted: &str, plain: &Secret) {
@@ -152,7 +175,14 @@ impl LookupContext for ControlMachine {
             Ok(metadata) if metadata.len() > FILE_BYTES_MAX => {
                 Err(format!("{} is larger than {FILE_BYTES_MAX} bytes", path.display()))
             }
-            Ok(_) => std::fs::read(&path).map(Some).map_err(describe_error),
+            Ok(metadata) => {
+                let bytes = std::fs::read(&path).map_err(describe_error)?;
+                if is_credential_file(&path) && !is_encrypted(&bytes) {
+                    let is_private = metadata.mode() & 0o004 == 0;
+                    self.add_credential(&String::from_utf8_lossy(&bytes), is_private);
+                }
+                Ok(Some(bytes))
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(describe_error(error)),
         }
@@ -229,7 +259,7 @@ impl LookupContext for ControlMachine {
     fn environment(&self, name: &str) -> Option<String> {
         let value = std::env::var(name).ok()?;
         if is_credential_name(name) {
-            self.add_plaintext(&format!("${name}"), &Secret::new(&*value));
+            self.add_credential(&value, true);
         }
         Some(value)
     }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::inventory::variables::secret_items;
 use k3sup_rs_ansible::template::{Engine, RenderedText, Var, Vars, detection};
+use k3sup_rs_cluster::logs::is_credential_file;
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_volumes::{Config, HostFile};
@@ -93,6 +94,16 @@ impl File {
         Ok(false)
     }
 
+    /// Returns whether the content has a credential of the control node. Reading a source that is named like one
+    /// also has it masked.
+    fn has_credential(&self, vars: &Vars) -> bool {
+        let Some(control_node) = vars.outside() else { return false };
+        let source = self.src.as_ref().map(Path::new).filter(|it| is_credential_file(it));
+        let bytes = source.and_then(|path| control_node.read(path).ok()?).unwrap_or_default();
+        control_node
+            .has_credential(self.content.as_deref().unwrap_or(&String::from_utf8_lossy(&bytes)))
+    }
+
     /// Returns the plaintext of `source` if SOPS has encrypted it, unless the host is meant to get it so.
     fn decrypt(&self, source: &Path, cache: &mut SourceCache) -> Result<Option<String>, String> {
         if self.dest.rsplit('/').next().is_some_and(|name| name.contains(".sops.")) {
@@ -139,7 +150,8 @@ pub(super) fn read(
             return Err(format!("`files`: {dest} is a directory: add the file's name to `dest`"));
         }
         let mode = file.mode.as_ref().and_then(Json::as_str);
-        if file.is_secret && mode.is_some_and(|mode| mode.ends_with(['4', '5', '6', '7'])) {
+        let has_secret = file.has_credential(vars) || file.is_secret;
+        if has_secret && mode.is_some_and(|mode| mode.ends_with(['4', '5', '6', '7'])) {
             return Err(format!(
                 "`files`: {dest} would contain a secret and be accessible to all users: its mode must end in 0"
             ));

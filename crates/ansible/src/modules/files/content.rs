@@ -5,7 +5,7 @@
 //! `Mode::apply` means that the path is not a directory.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::logs::is_credential_name;
+use k3sup_rs_cluster::logs::is_credential_file;
 use k3sup_rs_cluster::protocol::{
     Change, FileContent, PathFacts, PathKind, Read, ReadResult, SecretText,
 };
@@ -153,7 +153,7 @@ pub(crate) fn plan_over(
             _ => None,
         };
         let hidden = DesiredContent::Secret(Bytes::new());
-        let is_credential = mode & 0o004 == 0 && holds_a_credential(&desired.path);
+        let is_credential = mode & 0o004 == 0 && is_credential_file(desired.path.as_ref());
         let content =
             settings.as_ref().unwrap_or(if is_credential { &hidden } else { &desired.content });
         let before = before(host_state, &desired.path, content, existing)?;
@@ -210,12 +210,6 @@ fn set_file_result(
 /// Returns whether a file is not readable by all users. Built-in playbooks put secrets only into such files.
 pub(super) fn is_private(facts: &PathFacts) -> bool {
     facts.mode & 0o004 == 0
-}
-
-/// Returns whether the name of a file, such as `db-password` or `api.token`, says that it is one secret.
-fn holds_a_credential(path: &str) -> bool {
-    let name = path.rsplit('/').next().unwrap_or(path).trim_suffix(".txt").replace('.', "_");
-    is_credential_name(&name) || name.ends_with("_key")
 }
 
 fn before(
