@@ -80,6 +80,7 @@ pub static K3S: &[(&str, &str)] = embed![
     "k3s/remove-node.yml",
     "k3s/remove.yml",
     "k3s/replace.yml",
+    "k3s/require-data.yml",
     "k3s/reset.yml",
     "k3s/restart-server.yml",
     "k3s/restart.yml",

@@ -134,6 +134,16 @@
     - name: Create or join the cluster
       when: k3sup_bootstrap.action in ['init', 'join', 'rejoin']
       block:
+        - name: Let an adopted server start without its data
+          file:
+            path: "{{ layout.unit_file }}.d/k3sup-needs-data.conf"
+            state: absent
+          register: k3sup_data_check_removal
+          when: k3s_adopted
+        - name: Reload the service manager
+          service:
+            daemon_reload: true
+          when: k3sup_data_check_removal.changed
         - name: Write the token file
           copy:
             content: "{{ k3sup_cluster.token }}\n"
@@ -215,6 +225,9 @@
       vars:
         enter: false
       when: not k3s_external and (not k3s_adopted or k3sup_bootstrap.action in ['init', 'join', 'rejoin', 'migrate'])
+    - name: Require the data of an adopted server
+      import_tasks: k3s/require-data.yml
+      when: k3s_adopted and not k3s_external and ansible_facts.service_mgr != 'openrc'
     # The start may have changed the file, also for a setting that is not in the inventory.
     - name: Check the password file
       import_tasks: k3s/passwd-file.yml

@@ -51,7 +51,7 @@
       {% include 'k3s/remove-files.sh.j2' %}
       remove_data "$1"
       remove_configuration
-      remove_entries {{ (layout.unit_file ~ '.d') | quote }} k3sup-mounts.conf k3sup-mounts.sh k3sup-passwd.conf k3sup-restarts.conf
+      remove_entries {{ (layout.unit_file ~ '.d') | quote }} k3sup-mounts.conf k3sup-mounts.sh k3sup-needs-data.conf k3sup-passwd.conf k3sup-restarts.conf
       exit "$failed"
     timeout: 1800
   register: removal

@@ -144,7 +144,12 @@ impl ThirdPartyCluster {
                 }
             }
         }
-        let records = ["k3sup-identity.json", "k3sup-history.json", "k3sup-digest-key.json"];
+        let records = [
+            "k3sup-identity.json",
+            "k3sup-history.json",
+            "k3sup-digest-key.json",
+            "k3sup-needs-data.conf",
+        ];
         found.retain(|(path, _)| !records.iter().any(|name| path.ends_with(name)));
         found
     }
@@ -280,6 +285,29 @@ fn a_single_server_keeps_sqlite_until_the_inventory_needs_etcd() {
     std::fs::copy(db.join("snapshots").join(name), &file).unwrap();
     others.operate(&restore);
     assert_eq!(state(&others.lab)["resets"], 1);
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn an_adopted_server_does_not_start_without_its_data() {
+    let others = ThirdPartyCluster::new(1, 0);
+    let (service, command, environment) = ("k3s", "server", "K3S_TOKEN='s3cret'\n");
+    let flags = &["--cluster-init"];
+    others.install(
+        "server1",
+        &NodeInstallation { service, command, flags, environment, ..NodeInstallation::default() },
+    );
+    others.adopt_with_fake();
+    assert!(others.up(&[]).contains("nothing to change"));
+
+    let lab = &others.lab;
+    lab.lab("kill", "server1");
+    std::fs::remove_dir_all(lab.host_dir("server1").join("var/lib/rancher/k3s")).unwrap();
+    lab.lab("start", "server1");
+    let refusal = shown(&others.run(&["up", "--yes", "-i", &others.adopted]));
+    assert!(refusal.contains("EMPTY cluster") && state(lab)["founded"] == 1, "{refusal}");
+    others.up(&["--allow-empty-cluster"]);
+    assert_eq!(state(lab)["founded"], 2);
 }
 
 #[test]

@@ -142,7 +142,8 @@ fn a_rollback_undoes_a_reset_that_failed_at_any_stage() {
         let after = files(lab);
         // The first operation on an adopted cluster adds these records.
         let is_record = |it: &Path| {
-            it.ends_with("k3sup-identity.json") || it.ends_with("k3sup-digest-key.json")
+            let names = ["k3sup-identity.json", "k3sup-digest-key.json", "k3sup-needs-data.conf"];
+            names.iter().any(|name| it.ends_with(name))
         };
         let paths = before.keys().chain(after.keys().filter(|it| !is_record(it)));
         let changed: Vec<_> = paths.filter(|it| before.get(*it) != after.get(*it)).collect();
