@@ -33,7 +33,8 @@ impl Scratch {
             create_private_directory(directory.path())?;
             let mut remover = Command::new("/bin/sh");
             remover.args(["-c", REMOVE_AT_END_OF_INPUT]).arg(directory.path());
-            remover.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+            // It keeps standard error open, so a caller that reads the output sees its end only after the removal.
+            remover.stdin(Stdio::piped()).stdout(Stdio::null());
             // Signals to the whole job must not reach it.
             Ok(Self { remover: remover.process_group(0).spawn()?, directory })
         };
