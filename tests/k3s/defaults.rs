@@ -5,6 +5,7 @@ use crate::support::k3s::{self, cluster};
 use crate::support::{Lab, shown};
 
 const CONFIG: &str = "etc/rancher/k3s/config.yaml";
+const IDENTITY: &str = "etc/rancher/k3s/k3sup-identity.json";
 const TOKEN: &str = "etc/rancher/k3s/token";
 
 fn read(lab: &Lab, host: &str, path: &str) -> String {
@@ -105,4 +106,20 @@ fn the_volumes_of_a_node_outlast_its_reset() {
     std::fs::write(volume.join("rows"), "").unwrap();
     lab.operate_ok(&["reset", "--limit", "agent1"]);
     assert!(volume.join("rows").exists());
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn reset_does_not_promise_to_keep_the_volumes_of_a_foreign_host() {
+    let lab = k3s::lab(1, 1, "");
+    lab.up(&[]);
+    let reset = ["reset", "-i", lab.inventory_path(), "--limit", "agent1"];
+    let question = shown(&lab.run(reset));
+    assert!(question.contains("except snapshots and the cluster's volumes?"), "{question}");
+    let mut record: serde_json::Value = read(&lab, "agent1", IDENTITY).parse().unwrap();
+    record["cluster"]["id"] = "0".repeat(32).into();
+    record["cluster"]["name"] = "other".into();
+    std::fs::write(lab.host_dir("agent1").join(IDENTITY), record.to_string()).unwrap();
+    let question = shown(&lab.run([&reset[..], &["--from-cluster", "other"]].concat()));
+    assert!(question.contains("ALL THEIR DATA, except snapshots?"), "{question}");
 }

@@ -21,21 +21,12 @@ pub async fn reset(context: &Context) -> Result<(), Failure> {
         || inventory.hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", "),
         |limit| format!("the hosts that match `{limit}`"),
     );
-    let cluster = context.options.from_cluster.as_ref().unwrap_or(&inventory.cluster_name);
+    let cluster = context.options.from_cluster.as_ref().unwrap_or(&inventory.cluster_name).clone();
     // Resetting all nodes ends the cluster on purpose, so there is no quorum to protect.
     let selected =
         context.options.limit.as_deref().map(|it| inventory.select(it).unwrap_or_default());
     let is_selected = |node: &&Host| selected.as_ref().is_none_or(|it| it.contains(&node.name));
     let whole = placement::hosts(&inventory).all(|node| is_selected(&node));
-    let spared = match (context.options.delete_snapshots, whole) {
-        (true, true) => "including snapshots",
-        (true, false) => "including snapshots, but not the cluster's volumes",
-        (false, true) => "except snapshots",
-        (false, false) => "except snapshots and the cluster's volumes",
-    };
-    let question = format!(
-        "Stop the nodes of cluster {cluster} on {targets} and remove ALL THEIR DATA, {spared}?"
-    );
     let request = OperationRequest::new(context, OperationSpec::RESET, &inventory);
     request
         .run(async |operation| {
@@ -56,6 +47,15 @@ pub async fn reset(context: &Context) -> Result<(), Failure> {
             if !erases_volumes {
                 inventory.set_extra("k3sup_kept_paths", volumes);
             }
+            let spared = match (context.options.delete_snapshots, erases_volumes) {
+                (true, true) => "including snapshots",
+                (true, false) => "including snapshots, but not the cluster's volumes",
+                (false, true) => "except snapshots",
+                (false, false) => "except snapshots and the cluster's volumes",
+            };
+            let question = format!(
+                "Stop the nodes of cluster {cluster} on {targets} and remove ALL THEIR DATA, {spared}?"
+            );
             operation.begin(&question).await?;
             let playbook = |whole| PlaybookRun::new("reset.yml", Purpose::Reset { whole });
             // A clone shares its name with a member that stays, and a foreign host has another token.
