@@ -21,6 +21,8 @@ pub mod error;
 pub mod fs;
 pub mod limits;
 pub mod member;
+pub mod object_ref;
+pub mod observed;
 pub mod pki;
 pub mod quorum;
 pub mod risk;
