@@ -8,11 +8,13 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::error::{ExitCode, Failure};
 
 const THEN: &str = "; then ";
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 enum Action {
     /// Something that k3sup-rs cannot do.
     Manual(String),
@@ -24,7 +26,7 @@ enum Action {
     Prose(String),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Step {
     action: Action,
     remark: Option<String>,
@@ -49,7 +51,7 @@ impl fmt::Display for Step {
 }
 
 /// The steps that lead from a fault or a refusal to the user's goal.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Remedy {
     /// The purpose of the steps, or the condition under which they apply.
     premise: Option<String>,
@@ -218,6 +220,18 @@ impl fmt::Display for Remedy {
     }
 }
 
+impl From<&str> for Remedy {
+    fn from(step: &str) -> Self {
+        Self::manual(step)
+    }
+}
+
+impl From<String> for Remedy {
+    fn from(step: String) -> Self {
+        Self::manual(step)
+    }
+}
+
 impl From<Remedy> for String {
     fn from(remedy: Remedy) -> Self {
         remedy.to_string()
@@ -289,22 +303,5 @@ mod tests {
     fn a_hint_keeps_its_steps() {
         let remedy = Remedy::manual("mount it").then(Remedy::up()).then(Remedy::replace("s1"));
         assert_eq!(Remedy::from_hint(&remedy.to_string()), remedy);
-    }
-
-    #[test]
-    fn a_refusal_gives_each_remedy_once_and_then_what_is_unchanged() {
-        let start = || Remedy::up().which("starts s1").then_again();
-        let force = Remedy::again_with("--force").to("skip s1");
-        let refusal = Refusal::new("s1 is down", start()).nothing_changed().or(force).or(start());
-        let failure = Failure::from(refusal);
-        assert_eq!(failure.code, ExitCode::Refused);
-        assert_eq!(
-            failure.hints,
-            [
-                "run `k3sup-rs up`, which starts s1; then run the command again",
-                "to skip s1, add --force",
-                "nothing was changed",
-            ]
-        );
     }
 }

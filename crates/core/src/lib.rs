@@ -4,6 +4,7 @@
 //! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
 //!
 //! - [`limits`], [`secret`], [`error`]: constants, secrets and exit codes.
+//! - [`observed`], [`problem`], [`advice`]: what was read, what is wrong with it, and what to do.
 //! - [`yaml`]: YAML parsing with source positions.
 //! - [`pki`]: certificates and tokens.
 //! - [`member`], [`quorum`]: Raft member IDs and quorum arithmetic.
@@ -24,6 +25,7 @@ pub mod member;
 pub mod object_ref;
 pub mod observed;
 pub mod pki;
+pub mod problem;
 pub mod quorum;
 pub mod risk;
 pub mod secret;

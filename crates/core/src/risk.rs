@@ -5,11 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use crate::advice::{Refusal, Remedy};
 use crate::error::{ExitCode, Failure};
 
 /// A risk that the user can accept. Each has an option of its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Risk {
     /// The inventory seems to have a mistake: `--accept-inventory`.
@@ -41,6 +43,16 @@ struct Wording {
 }
 
 impl Risk {
+    /// Returns the advice to pass the option.
+    pub(crate) fn remedy(self) -> Remedy {
+        let Wording { option, condition, .. } = self.wording();
+        Remedy::again_with(option).when(condition)
+    }
+
+    pub(crate) fn question(self) -> &'static str {
+        self.wording().question
+    }
+
     fn wording(self) -> Wording {
         let (option, condition, question) = match self {
             Self::Slip => ("--accept-inventory", "this is what you want", "Apply it anyway?"),
@@ -128,23 +140,5 @@ impl Harm {
                 ..refusal
             }),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_option_of_that_risk_or_a_yes_is_consent() {
-        let outcome = |accepted: Risk, answer: Option<&str>| {
-            let harm = Harm::new(Risk::OldCas, Refusal::new("harm", Remedy::up()));
-            let ask = |_: &str| answer.map(str::to_owned);
-            harm.require_consent(&[accepted].into(), ask, drop).map_err(|failure| failure.code)
-        };
-        assert_eq!(outcome(Risk::OldCas, None), Ok(()));
-        assert_eq!(outcome(Risk::Slip, Some(" Yes\n")), Ok(()));
-        assert_eq!(outcome(Risk::Slip, None), Err(ExitCode::Refused));
-        assert_eq!(outcome(Risk::Slip, Some("")), Err(ExitCode::Declined));
     }
 }

@@ -172,7 +172,12 @@ const OTHERS: &[(&str, &[Reason])] = &[
 const DAEMONS: &str = "node/";
 
 /// The files that name the exit code in order to define it for a `Refusal` or a finding.
-const DEFINITIONS: [&str; 2] = ["core/src/advice.rs", "cluster/src/checks/finding.rs"];
+const DEFINITIONS: [&str; 4] = [
+    "core/src/advice.rs",
+    "core/src/problem.rs",
+    "core/src/problem/stop.rs",
+    "cluster/src/checks/finding.rs",
+];
 
 /// Returns the text of the Rust files below `directory`, by their paths in it.
 pub(super) fn sources(directory: &str) -> BTreeMap<String, String> {
