@@ -89,8 +89,9 @@ fn a_crate_depends_only_on_crates_below_it() {
 #[test]
 fn crates_avoid_their_forbidden_dependencies() {
     for (name, forbidden) in [
-        ("executor", &["store", "openraft", "ssh", "russh"][..]),
-        ("store", &["cluster"]),
+        ("executor", &["store", "openraft", "ssh", "russh", "cluster"][..]),
+        ("ssh", &["cluster"]),
+        ("store", &["cluster", "protocol"]),
         ("ops", &["dialoguer", "indicatif", "terminal"]),
     ] {
         let all = all_dependencies(name);

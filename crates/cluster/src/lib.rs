@@ -1,4 +1,4 @@
-//! High-availability logic: quorum arithmetic, the bootstrap-or-join decision, names and paths, and
+//! High-availability logic: quorum arithmetic, the bootstrap-or-join decision, and
 //! health checks for hosts and clusters.
 //!
 //! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
@@ -13,18 +13,18 @@ pub mod drill;
 pub mod fence;
 pub mod health;
 pub mod k3s;
-pub mod layout;
+pub mod labels;
 pub mod logs;
 pub mod members;
 mod profile;
-pub mod protocol;
 pub mod restore;
 pub mod rolling;
 pub mod safety;
 pub mod snapshots;
 pub mod split_brain;
-pub mod view;
 pub mod virtual_ip;
 
 pub use k3sup_rs_core::member::MemberId;
 pub use k3sup_rs_core::quorum;
+pub use k3sup_rs_protocol as protocol;
+pub use k3sup_rs_protocol::{layout, view};

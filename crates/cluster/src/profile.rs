@@ -1,24 +1,12 @@
-//! The properties of each distribution that paths and health checks depend on.
+//! The properties of each distribution that health checks depend on.
 
 use k3sup_rs_core::limits::{KUBELET_PORT, VXLAN_PORT};
 
 use crate::k3s::causes::{LogCause, classify};
-use crate::k3s::installed::K3sInstallation;
 use crate::layout::Distribution;
-use crate::protocol::Facts;
 
-/// A distribution's names, paths and requirements.
+/// A distribution's requirements and known failures.
 pub(crate) struct Profile {
-    /// The name of a server's service. An agent's has the suffix `-agent`.
-    pub(crate) service: &'static str,
-    /// The file name of the node's binary.
-    pub(crate) binary: &'static str,
-    /// The default configuration directory.
-    pub(crate) config_dir: &'static str,
-    /// The default data directory.
-    pub(crate) data_dir: &'static str,
-    /// Returns the installations that were found on a host, whichever tool made them.
-    pub(crate) installations: fn(&Facts) -> &[K3sInstallation],
     /// Whether hosts other than servers must reach the store's client port.
     pub(crate) all_hosts_need_client_port: bool,
     /// The UDP port of the overlay network between nodes.
@@ -42,11 +30,6 @@ pub(crate) struct Profile {
 }
 
 static BUILT_IN: Profile = Profile {
-    service: "k3sup",
-    binary: "k3sup-rs",
-    config_dir: "/etc/k3sup",
-    data_dir: "/var/lib/k3sup",
-    installations: |_| &[],
     all_hosts_need_client_port: true,
     overlay_port: None,
     kubelet_port: None,
@@ -69,11 +52,6 @@ static BUILT_IN: Profile = Profile {
 };
 
 static K3S: Profile = Profile {
-    service: "k3s",
-    binary: "k3s",
-    config_dir: "/etc/rancher/k3s",
-    data_dir: "/var/lib/rancher/k3s",
-    installations: |facts| &facts.k3s,
     all_hosts_need_client_port: false,
     overlay_port: Some(VXLAN_PORT),
     kubelet_port: Some(KUBELET_PORT),
@@ -94,12 +72,11 @@ static K3S: Profile = Profile {
     classify_log: classify,
 };
 
-impl Distribution {
-    /// Returns the properties of this distribution.
-    pub(crate) fn profile(self) -> &'static Profile {
-        match self {
-            Self::Embedded => &BUILT_IN,
-            Self::K3s => &K3S,
+impl Profile {
+    pub(crate) fn of(distribution: Distribution) -> &'static Self {
+        match distribution {
+            Distribution::Embedded => &BUILT_IN,
+            Distribution::K3s => &K3S,
         }
     }
 }

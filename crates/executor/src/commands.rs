@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{CommandSpec, HostError, HostErrorKind, Output, expand_variables};
 use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{CommandSpec, HostError, HostErrorKind, Output, expand_variables};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempPath;
@@ -19,9 +19,8 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::users;
-
 use crate::terminal::Terminal;
+use crate::users;
 
 /// The timeout for commands that do not specify one.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(600);
@@ -147,7 +146,7 @@ fn write_script(script: &[u8]) -> HostResult<TempPath> {
     write().map_err(|error| HostError::io("write", "a script", &error))
 }
 
-/// Applies [`k3sup_rs_cluster::protocol::Change::Run`]. If `spec.strict` is set, a non-zero exit
+/// Applies [`k3sup_rs_protocol::Change::Run`]. If `spec.strict` is set, a non-zero exit
 /// status or a timeout is an error.
 pub(crate) async fn apply_run(spec: &CommandSpec) -> HostResult<Output> {
     if !spec.strict {

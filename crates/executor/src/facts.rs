@@ -8,11 +8,11 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::path::Path;
 
-use k3sup_rs_cluster::addresses::InstalledNode;
-use k3sup_rs_cluster::k3s::installed::Files as _;
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role, address_fact};
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{Cgroups, Facts};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::installed_node::InstalledNode;
+use k3sup_rs_protocol::k3s::installed::Files as _;
+use k3sup_rs_protocol::layout::{Distribution, Layout, Role, address_fact};
+use k3sup_rs_protocol::{Cgroups, Facts};
 
 use crate::installed_k3s::HostFiles;
 use crate::serve::Host;

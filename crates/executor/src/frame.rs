@@ -83,7 +83,7 @@ pub async fn read<R: AsyncRead + Unpin, T: DeserializeOwned>(
 mod tests {
     use std::assert_matches;
 
-    use k3sup_rs_cluster::protocol::Request;
+    use k3sup_rs_protocol::Request;
 
     use super::*;
 

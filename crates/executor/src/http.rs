@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, DownloadTarget, FileContent, HostError, HostHttpResponse, HttpRequest,
-};
 use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
 use k3sup_rs_core::pki::tls::{ReloadableCert, certificates, client_without_verification};
 use k3sup_rs_core::pki::{KeyPairPem, PkiError};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{
+    Change, ChangeResult, DownloadTarget, FileContent, HostError, HostHttpResponse, HttpRequest,
+};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Client, Method, Response, StatusCode, Url};
 use rustls::{ClientConfig, RootCertStore};

@@ -3,8 +3,8 @@
 use std::io::Read as _;
 use std::path::Path;
 
-use k3sup_rs_cluster::k3s::installed::{Files, K3sInstallation, find};
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
+use k3sup_rs_protocol::k3s::installed::{Files, K3sInstallation, find};
 
 /// Returns all K3s installations on the host. `lab_root` is the root directory of a simulated lab
 /// host, or `None` on a real host. Blocks the thread.

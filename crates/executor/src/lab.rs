@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::ServiceFacts;
+use k3sup_rs_protocol::ServiceFacts;
 use serde::{Deserialize, Serialize};
 
 /// A request to the supervisor.

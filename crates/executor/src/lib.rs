@@ -3,7 +3,7 @@
 //!
 //! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
 //!
-//! [`protocol`](k3sup_rs_cluster::protocol) defines the instruction set, and each family of instructions has its own file.
+//! [`protocol`](k3sup_rs_protocol) defines the instruction set, and each family of instructions has its own file.
 //! [`serve()`] handles requests until its input ends. The executor is unaware of inventories,
 //! playbooks and plans.
 

@@ -7,8 +7,8 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, LockHolder};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{HostError, HostErrorKind, LockHolder};
 
 use crate::files;
 

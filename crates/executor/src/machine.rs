@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use if_addrs::IfAddr;
-use k3sup_rs_cluster::protocol::{MachineFacts, Mount, Nic, NicAddress};
+use k3sup_rs_protocol::{MachineFacts, Mount, Nic, NicAddress};
 
 use crate::{commands, users};
 

@@ -1,8 +1,8 @@
 //! The interface through which the executor handles instructions about a cluster node.
 
 use futures::future::BoxFuture;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{
     Change, ChangeResult, HostError, MeasureRequest, MeasureResult, Read, ReadResult, ServiceAction,
 };
 

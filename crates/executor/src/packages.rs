@@ -7,11 +7,9 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{
-    CommandSpec, HostError, PackageAction, PackageFacts, provided_package,
-};
 use k3sup_rs_core::limits::PACKAGES_TIMEOUT_MS;
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{CommandSpec, HostError, PackageAction, PackageFacts, provided_package};
 
 use crate::commands;
 use crate::serve::Host;

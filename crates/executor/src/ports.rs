@@ -6,8 +6,8 @@ use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{COMMAND, HostError, PortListener};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{COMMAND, HostError, PortListener};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{
     Change, ChangeResult, HostError, HostErrorKind, PROTOCOL_VERSION, Read, ReadResult, Request,
     Response,
 };
@@ -374,7 +374,7 @@ fn truncated_response(response: &Response, length: usize) -> Response {
                 Ok(ChangeResult::Output(output)) => {
                     let (stdout, stderr) = Default::default();
                     let output = output.clone();
-                    Ok(ChangeResult::Output(k3sup_rs_cluster::protocol::Output {
+                    Ok(ChangeResult::Output(k3sup_rs_protocol::Output {
                         stdout,
                         stderr,
                         truncated: true,

@@ -3,8 +3,8 @@
 use std::io::{Read as _, Write as _};
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{COMMAND, PROTOCOL_FINGERPRINT};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_protocol::{COMMAND, PROTOCOL_FINGERPRINT};
 use tokio::io::AsyncWriteExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::StreamReader;

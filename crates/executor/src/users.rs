@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{CommandSpec, HostError, HostErrorKind, UserFacts};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{CommandSpec, HostError, HostErrorKind, UserFacts};
 
 use crate::commands;
 

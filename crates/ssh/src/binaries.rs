@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use k3sup_rs_cluster::protocol::has_protocol_fingerprint;
+use k3sup_rs_protocol::has_protocol_fingerprint;
 use parking_lot::Mutex;
 
 use super::RemoteError;
@@ -188,7 +188,7 @@ mod tests {
     fn for_aarch64(path: &Path) {
         let mut bytes = std::fs::read("/proc/self/exe").unwrap();
         bytes[18] = 183;
-        bytes.extend(k3sup_rs_cluster::protocol::PROTOCOL_FINGERPRINT);
+        bytes.extend(k3sup_rs_protocol::PROTOCOL_FINGERPRINT);
         std::fs::write(path, bytes).unwrap();
     }
 

@@ -7,8 +7,8 @@
 
 mod unloadable;
 
-use k3sup_rs_cluster::protocol::COMMAND;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::COMMAND;
 use tokio::io::AsyncWriteExt as _;
 
 use super::RemoteError;

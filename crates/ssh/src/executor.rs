@@ -72,7 +72,7 @@ impl Executor {
             let small = Self::with_cache(path, compressed_cache::directory());
             // Hash it now so that the hash is cached.
             small.sha256().await.ok()?;
-            k3sup_rs_cluster::protocol::has_protocol_fingerprint(&small.load().await.ok()?.bytes)
+            k3sup_rs_protocol::has_protocol_fingerprint(&small.load().await.ok()?.bytes)
                 .then_some(small)
         });
         small.await.clone().unwrap_or_else(Self::current_program)

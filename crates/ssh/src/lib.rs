@@ -3,7 +3,7 @@
 //!
 //! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
 //!
-//! This crate only carries [`k3sup_rs_cluster::protocol`] frames and is unaware of playbooks and
+//! This crate only carries [`k3sup_rs_protocol`] frames and is unaware of playbooks and
 //! plans. [`connect`] turns a [`Target`] into a [`Session`].
 
 mod binaries;
@@ -34,8 +34,8 @@ use escalation::{LaunchMode, LaunchToken};
 pub use executor::{Executor, hashes};
 use futures::future::BoxFuture;
 use hostkey::{HostKeyMode, HostKeys};
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, HostError, Read, ReadResult};
 use k3sup_rs_lab::LabHost;
+use k3sup_rs_protocol::{Change, ChangeResult, HostError, Read, ReadResult};
 #[cfg(test)]
 use pipe::Pipe;
 pub use route::Route;

@@ -1,7 +1,7 @@
 //! Checks that each reply of an executor is of the kind that was requested. Callers therefore
 //! cannot mistake another reply for a missing file, an empty directory or a successful command.
 
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, Read, ReadResult, Request, Response};
+use k3sup_rs_protocol::{Change, ChangeResult, Read, ReadResult, Request, Response};
 
 /// Returns whether no result in `response` is of the wrong kind. An error answers any instruction.
 pub(crate) fn kinds_match(request: &Request, response: &Response) -> bool {
@@ -73,7 +73,7 @@ fn answers_change(change: &Change, result: &ChangeResult) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{CommandSpec, HostError};
+    use k3sup_rs_protocol::{CommandSpec, HostError};
 
     use super::*;
 

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, CommandSpec, HostError, HostErrorKind, PROTOCOL_VERSION, Read,
-    ReadResult, Request, Response,
-};
 use k3sup_rs_core::limits::{HOST_FRAME_BYTES_MAX, PACKAGES_TIMEOUT_MS, PARTS_IN_FLIGHT_MAX};
 use k3sup_rs_executor::frame;
 use k3sup_rs_executor::frame::FrameError;
+use k3sup_rs_protocol::{
+    Change, ChangeResult, CommandSpec, HostError, HostErrorKind, PROTOCOL_VERSION, Read,
+    ReadResult, Request, Response,
+};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
@@ -489,8 +489,8 @@ fn change_timeout(change: &Change) -> Duration {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
-    use k3sup_rs_cluster::protocol::FileContent;
+    use k3sup_rs_protocol::FileContent;
+    use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
 
     use super::*;
 

@@ -6,9 +6,9 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
-use k3sup_rs_cluster::protocol::{Change, FileContent, HostError, Request};
 use k3sup_rs_core::limits::PART_BYTES_MAX;
 use k3sup_rs_executor::files::PART_SUFFIX;
+use k3sup_rs_protocol::{Change, FileContent, HostError, Request};
 use tokio::task::JoinHandle;
 
 use super::Progress;

@@ -8,6 +8,7 @@ use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
 use super::text::format_duration;
 use crate::layout::Distribution;
+use crate::profile::Profile;
 
 /// A node may end a few times at a boot, while it waits for the network or for the other servers.
 const RESTARTS_TOLERATED: u32 = 2;
@@ -124,7 +125,7 @@ pub(super) fn credential_faults(
     of_cas: bool,
 ) -> Vec<(String, &'static str)> {
     let Some(files) = &inspection.credentials else { return Vec::new() };
-    let profile = cluster.distribution.profile();
+    let profile = Profile::of(cluster.distribution);
     let required = match host.is_server() {
         true if host.disk.as_ref().is_some_and(|disk| !disk.cluster_id.is_empty()) => {
             profile.server_credentials
@@ -169,7 +170,7 @@ fn check_credentials(
     let damaged: Vec<&str> = damaged.map(|(path, _)| path.as_str()).collect();
     let mut remedy = restart_remedy(host);
     let replaces_them =
-        host.is_server() && cluster.distribution.profile().replaces_damaged_credentials;
+        host.is_server() && Profile::of(cluster.distribution).replaces_damaged_credentials;
     if !damaged.is_empty() && !replaces_them {
         let (files, name) = (damaged.join(" and "), &host.name);
         // The remains of such a file may have a key that the datastore lacks.

@@ -11,6 +11,7 @@ use super::limits::{
 use super::remedy::Remedy;
 use super::text::format_size;
 use crate::layout::Role;
+use crate::profile::Profile;
 use crate::protocol::Facts;
 use crate::rolling::skew::Version;
 
@@ -25,7 +26,7 @@ pub(super) fn check(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Findi
         if host.role != Some(Role::LoadBalancer) {
             findings.push(check_processors(host, facts));
             findings.push(check_memory(host, facts));
-            if cluster.distribution.profile().needs_cgroups {
+            if Profile::of(cluster.distribution).needs_cgroups {
                 findings.extend(check_cgroups(cluster, host, facts, host.k3s_version));
             }
         }
@@ -161,7 +162,7 @@ fn check_default_route(cluster: &ClusterFacts, facts: &Facts) -> Finding {
     let message = "there is no default route";
     let action = "add a default route to the host's network configuration, so that every boot sets it; \
          without a router, use any free address of the node's network as the gateway";
-    if cluster.distribution.profile().needs_default_route {
+    if Profile::of(cluster.distribution).needs_default_route {
         return Finding::failure(Check::Route, "none", message)
             .forceable()
             .with_action(Remedy::manual(action));

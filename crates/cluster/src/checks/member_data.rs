@@ -10,6 +10,7 @@ use super::nodes::last_failure;
 use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
 use crate::layout::Distribution;
+use crate::profile::Profile;
 use crate::view::{Datastore, MemberView};
 
 /// The reason that a server cannot take part with its data.
@@ -95,7 +96,7 @@ fn data_fault(
     {
         return Some(DataFault::Removed);
     }
-    let signs = cluster.distribution.profile().damaged_store_messages;
+    let signs = Profile::of(cluster.distribution).damaged_store_messages;
     if let Some(line) = last_failure(host).filter(|line| signs.iter().any(|it| line.contains(it)))
         && inspection.file_faults.is_empty()
         && !has_started(host)

@@ -54,7 +54,7 @@ pub use link::{LINK_SCRIPT, LinkInspection};
 pub use network::{NetworkTopology, RequiredPort};
 pub use nodes::is_bolt_error;
 pub(crate) use remedy::{Diagnostic, Remedy};
-pub use secrets::check_secrets;
+pub use secrets::{check_secrets, plain_secrets};
 
 use crate::health::ClusterHealth;
 use crate::layout::Distribution;

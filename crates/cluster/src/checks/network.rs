@@ -11,6 +11,7 @@ use super::limits::RTT_WARNED_US;
 use super::remedy::Remedy;
 use super::text::format_ms;
 use crate::layout::{Distribution, Role};
+use crate::profile::Profile;
 use crate::protocol::ProbeOutcome;
 
 /// K3s's heartbeat interval, which advice for a slow network must not shorten.
@@ -38,7 +39,7 @@ impl NetworkTopology {
     /// Returns the ports that a host with role `from` must reach on a host with role `to`, whose
     /// supervisor port is `supervisor`. See "Networking" in the K3s requirements.
     pub fn required_ports(self, from: Role, to: Role, supervisor: u16) -> Vec<RequiredPort> {
-        let profile = self.distribution.profile();
+        let profile = Profile::of(self.distribution);
         let mut ports = Vec::new();
         if to == Role::Server {
             ports.push((supervisor, false));

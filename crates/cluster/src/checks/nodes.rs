@@ -14,6 +14,7 @@ use crate::k3s::causes::LogCause;
 use crate::k3s::log::{failure_message, reports_leader_loss};
 use crate::layout::{Distribution, Role};
 use crate::logs::{CONTAINERD, component_named_in};
+use crate::profile::Profile;
 
 /// The errors and panics of bbolt for a damaged file.
 const BOLT_ERRORS: [&str; 7] = [
@@ -237,7 +238,7 @@ pub(super) fn last_failure(host: &HostObservation) -> Option<&str> {
 /// Returns the advice for a node whose fault no other check explains.
 fn repair(cluster: &ClusterFacts, host: &HostObservation, foreign_drop_ins: &[String]) -> Remedy {
     let (name, failure) = (&host.name, last_failure(host));
-    let classify = cluster.distribution.profile().classify_log;
+    let classify = Profile::of(cluster.distribution).classify_log;
     let cause = failure.and_then(classify);
     // With a rejected password, K3s retries instead of exiting.
     let last_line = host.last_words.as_deref().and_then(|log| log.lines().last());

@@ -3,15 +3,13 @@
 use super::finding::{Check, Finding};
 use super::remedy::Remedy;
 use super::workloads::names;
-use crate::protocol::store::StoredSecrets;
+use crate::protocol::StoredSecrets;
 
-impl StoredSecrets {
-    /// Describes the Secrets that are in plain text, if there are any.
-    pub fn problem(&self) -> Option<String> {
-        let plain: Vec<String> = self.plain.iter().cloned().collect();
-        (!plain.is_empty())
-            .then(|| format!("these Secrets are stored in plain text: {}", names(&plain)))
-    }
+/// Describes the Secrets that are in plain text, if there are any.
+pub fn plain_secrets(stored: &StoredSecrets) -> Option<String> {
+    let plain: Vec<String> = stored.plain.iter().cloned().collect();
+    (!plain.is_empty())
+        .then(|| format!("these Secrets are stored in plain text: {}", names(&plain)))
 }
 
 /// Returns the finding about the `stored` Secrets, or about the reason that they could not be read.
@@ -22,7 +20,7 @@ pub fn check_secrets(stored: Result<&StoredSecrets, &str>, is_configured: bool) 
         Err(reason) => return is_configured.then(|| Finding::unknown(Check::Kubernetes, reason)),
     };
     let is_on = is_configured || stored.encrypted > 0;
-    let Some(problem) = stored.problem() else {
+    let Some(problem) = plain_secrets(stored) else {
         return is_on.then(|| Finding::passed(Check::Kubernetes, "Secrets are encrypted"));
     };
     let setting = if is_on {

@@ -4,8 +4,7 @@ pub use with_data::check_applications_with;
 
 use super::finding::{Check, Finding};
 use super::remedy::Remedy;
-use crate::protocol::kubernetes::DrainObstacle;
-use crate::protocol::maintenance::ConditionState;
+use crate::protocol::{ConditionState, DrainObstacle};
 
 /// The number of objects that a finding names.
 const NAMES_MAX: usize = 10;
@@ -334,7 +333,7 @@ mod tests {
 
     #[test]
     fn the_advice_for_a_condition_has_the_names_to_write() {
-        use crate::protocol::maintenance::ConditionProblem;
+        use crate::protocol::ConditionProblem;
 
         let advice = |problem| {
             let (name, description) = ("Cluster".to_owned(), "each Cluster is ready".to_owned());

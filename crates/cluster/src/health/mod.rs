@@ -4,7 +4,6 @@
 //! cause is: what merely follows from another fault is left out.
 
 mod advice;
-pub(crate) mod claims;
 mod control_plane;
 mod dns;
 mod facts;
@@ -12,24 +11,19 @@ mod network;
 pub(crate) mod nodes;
 mod objects;
 mod probes;
-pub(crate) mod rollouts;
-pub(crate) mod shares;
 #[cfg(test)]
 mod tests;
 mod workloads;
 
-pub use claims::{DeletedClaim, TakenVolume};
-pub use facts::{
-    ClusterObjects, DnsPod, DnsState, HealthFacts, HealthSettings, HostHealthFacts, HostPort,
-    NodeState, ObjectFault, StartFailureCause,
+pub use facts::{HealthFacts, HealthSettings, HostHealthFacts};
+pub use k3sup_rs_protocol::health::{
+    Applications, Aspect, ClusterObjects, DeletedClaim, DnsPod, DnsState, HealthProbe,
+    HealthProbeResult, HostPort, NodeState, ObjectFault, RefusedShare, Rollout, RolloutState,
+    StalePod, StartFailureCause, TakenVolume, WorkloadCause, WorkloadState,
 };
 pub use nodes::lacks_kubelet;
-pub use probes::{HealthProbe, HealthProbeResult};
-pub use rollouts::{Applications, Rollout, RolloutState, StalePod};
-use serde::{Deserialize, Serialize};
-pub use shares::RefusedShare;
+use serde::Serialize;
 pub(crate) use workloads::OUTAGES;
-pub use workloads::{WorkloadCause, WorkloadState};
 
 use crate::checks::{Remedy, Severity};
 use crate::view::ClusterView;
@@ -44,80 +38,6 @@ pub enum HealthScope {
     /// Kubelets, pods, Services and DNS, from every node.
     #[default]
     Full,
-}
-
-/// A part of a cluster's health. Each depends on those before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Aspect {
-    /// The control node reaches the host.
-    Reach,
-    /// The store accepts writes.
-    Store,
-    /// The node's service responds and is ready.
-    Service,
-    /// The programs that a built-in node supervises are healthy.
-    Components,
-    /// The server's own API server is ready.
-    ApiServer,
-    /// A controller manager and a scheduler are active.
-    Controllers,
-    /// The Node exists, is Ready and accepts pods.
-    Node,
-    /// The API servers reach the kubelet.
-    Kubelet,
-    /// Nothing on the node keeps pods from starting.
-    Pods,
-    /// The node reaches the address of a Service.
-    ServiceRules,
-    /// Traffic passes between the node's pods and other nodes.
-    PodNetwork,
-    /// The cluster's DNS resolves Services.
-    Dns,
-    /// Admission webhooks and aggregated APIs respond.
-    Extensions,
-    /// Something provides volumes for the claims.
-    Claims,
-    /// Something provides addresses for `LoadBalancer` Services.
-    LoadBalancers,
-    /// Something enforces network policies.
-    NetworkPolicies,
-    /// The cluster's DNS resolves the outside names that its host resolves.
-    UpstreamDns,
-    /// Each workload has a ready pod.
-    Workloads,
-    /// The node forwards the host ports of its pods.
-    HostPorts,
-    /// The endpoints of each Service are its ready pods.
-    Endpoints,
-}
-
-impl Aspect {
-    /// Returns the name, as printed.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Reach => "reach",
-            Self::Store => "store",
-            Self::Service => "service",
-            Self::Components => "components",
-            Self::ApiServer => "api-server",
-            Self::Controllers => "controllers",
-            Self::Node => "node",
-            Self::Kubelet => "kubelet",
-            Self::Pods => "pods",
-            Self::ServiceRules => "service-rules",
-            Self::PodNetwork => "pod-network",
-            Self::Dns => "dns",
-            Self::Extensions => "extensions",
-            Self::Claims => "claims",
-            Self::LoadBalancers => "load-balancers",
-            Self::NetworkPolicies => "network-policies",
-            Self::UpstreamDns => "upstream-dns",
-            Self::Workloads => "workloads",
-            Self::HostPorts => "host-ports",
-            Self::Endpoints => "endpoints",
-        }
-    }
 }
 
 /// The state of one aspect, on one host or in the whole cluster.

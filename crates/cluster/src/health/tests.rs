@@ -163,9 +163,7 @@ fn a_silent_kubelet_counts_against_a_restarted_api_server_but_not_against_anothe
 fn stale_addresses_are_a_fault_of_flannel_but_not_of_the_restart_that_registered_the_node() {
     let mut facts = timing_out(cluster(), |_, _| false);
     let before = assess(&facts);
-    objects(&mut facts)
-        .stale_pods
-        .insert("a1".to_owned(), vec![super::rollouts::StalePod::default()]);
+    objects(&mut facts).stale_pods.insert("a1".to_owned(), vec![super::StalePod::default()]);
     assert_one_problem(&facts, "bad a1: its Node was registered again", "replaces those pods");
     assert!(crate::rolling::gates::regressions(&before, &assess(&facts), &["a1"]).is_empty());
     facts.settings.has_custom_network = true;

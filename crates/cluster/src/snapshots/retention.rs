@@ -1,20 +1,8 @@
 //! Selects the snapshots that the retention policy deletes.
 
-use super::{SnapshotName, SnapshotView};
+use k3sup_rs_protocol::snapshots::{CLOCK_TOLERANCE_S, SnapshotView};
 
-/// The time by which a snapshot may be ahead of the clock and still count as taken in the past.
-const CLOCK_TOLERANCE_S: u64 = 3600;
-
-impl SnapshotView {
-    /// Returns whether the snapshot only seems newer than `other` because a clock was ahead: it is
-    /// dated in the future, although `other` has a later revision of the same cluster.
-    pub fn is_misdated(&self, other: &Self, now: std::time::SystemTime) -> bool {
-        let now = now.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-        self.created_unix_s > now.as_secs().saturating_add(CLOCK_TOLERANCE_S)
-            && self.cluster_id == other.cluster_id
-            && (1..other.revision).contains(&self.revision)
-    }
-}
+use super::SnapshotName;
 
 /// Like [`expired`], but only usable snapshots count towards `keep`. A damaged one expires with the
 /// next intact one. One that is dated after `now_unix_s` stays, and displaces no new snapshot. So

@@ -4,8 +4,8 @@ use std::fs::Metadata;
 use std::io::Read as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{ChangeResult, PathDetails};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{ChangeResult, PathDetails};
 
 use super::inspect::{open, stat, stat_following_links};
 use super::{absolute, lstat};

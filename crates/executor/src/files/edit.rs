@@ -6,8 +6,8 @@ use std::io::{self, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{EditBase, HostError, Read, TaskConditions};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{EditBase, HostError, Read, TaskConditions};
 use rustix::fs::OFlags;
 
 use super::io_error;

@@ -10,8 +10,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_core::digest::Sha256;
+use k3sup_rs_protocol::error::HostResult;
 
 use super::inspect::hash_file;
 use super::{io_error, make_private_directory, replace_private, unix_ms};

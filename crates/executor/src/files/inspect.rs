@@ -6,11 +6,9 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{
-    HostError, HostErrorKind, Inode, PathFacts, PathKind, ReadResult,
-};
 use k3sup_rs_core::digest::Sha256;
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{HostError, HostErrorKind, Inode, PathFacts, PathKind, ReadResult};
 use rustix::fs::{Access, AtFlags, CWD, OFlags};
 use rustix::io::Errno;
 

@@ -29,9 +29,9 @@ pub(crate) use inspect::{
     Digester, digest, free_space, glob, hash_file, list_names, part, read_file, stat,
     stat_with_cache, tail, tree,
 };
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{Change, HostError, HostErrorKind};
 use k3sup_rs_core::fs::remove_dir_all;
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{Change, HostError, HostErrorKind};
 pub(crate) use put::{put, put_edit};
 use rustix::fs::{AtFlags, CWD, Gid, RenameFlags, Timespec, Timestamps, Uid};
 pub use upload::PART_SUFFIX;

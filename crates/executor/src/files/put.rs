@@ -6,11 +6,9 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, CommandSpec, FileContent, HostError, HostErrorKind,
-};
 use k3sup_rs_core::digest::Sha256;
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{Change, ChangeResult, CommandSpec, FileContent, HostError, HostErrorKind};
 use time::OffsetDateTime;
 use time::macros::format_description;
 

@@ -2,7 +2,7 @@ use std::assert_matches;
 use std::os::unix::fs::symlink;
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, FileContent, PathKind, SecretText};
+use k3sup_rs_protocol::{Change, FileContent, PathKind, SecretText};
 use sha2::{Digest as _, Sha256};
 
 use super::*;
@@ -390,7 +390,7 @@ fn reading_stops_at_the_limit() {
     let below = dir.path().join("not/yet/there");
     assert_matches!(
         free_space(&text(&below)).unwrap(),
-        k3sup_rs_cluster::protocol::ReadResult::Space { total_bytes: 1.., .. }
+        k3sup_rs_protocol::ReadResult::Space { total_bytes: 1.., .. }
     );
 }
 

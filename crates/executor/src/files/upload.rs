@@ -6,9 +6,9 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_core::digest::Sha256;
+use k3sup_rs_protocol::HostError;
+use k3sup_rs_protocol::error::HostResult;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::task::JoinHandle;
 
@@ -149,7 +149,7 @@ fn flatten_join_result<E: std::fmt::Display>(
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{Change, FileContent};
+    use k3sup_rs_protocol::{Change, FileContent};
     use sha2::Digest as _;
 
     use super::*;

@@ -4,8 +4,8 @@
 use std::fs::File;
 use std::path::Path;
 
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_protocol::HostError;
+use k3sup_rs_protocol::error::HostResult;
 use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, lgetxattr, llistxattr};
 
 /// The attribute that holds the access ACL (acl(5)).

@@ -10,8 +10,8 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{DiskSpeed, HostError};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{DiskSpeed, HostError};
 use rustix::fs::FallocateFlags;
 
 use crate::files::absolute;

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::{ListenOutcome, ProbeEndpoint};
+use k3sup_rs_protocol::{ListenOutcome, ProbeEndpoint};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};

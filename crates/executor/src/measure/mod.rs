@@ -6,8 +6,8 @@ mod listeners;
 mod probe;
 mod vitals;
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{MeasureRequest, MeasureResult};
 pub(crate) use listeners::ProbeListeners;
 
 use crate::serve::blocking;

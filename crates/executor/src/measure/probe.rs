@@ -5,8 +5,8 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::{ProbeEndpoint, ProbeOutcome};
 use k3sup_rs_core::limits::PEER_PORT;
+use k3sup_rs_protocol::{ProbeEndpoint, ProbeOutcome};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
@@ -142,7 +142,7 @@ fn micros(started_at: Instant) -> u64 {
 mod tests {
     use std::assert_matches;
 
-    use k3sup_rs_cluster::protocol::ListenOutcome;
+    use k3sup_rs_protocol::ListenOutcome;
 
     use super::*;
     use crate::measure::ProbeListeners;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use k3sup_rs_cluster::protocol::Vitals;
+use k3sup_rs_protocol::Vitals;
 
 use crate::files;
 

@@ -2,11 +2,11 @@ use std::assert_matches;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
+use k3sup_rs_protocol::{
     Change, CommandSpec, FileContent, LockHolder, MeasureRequest, MeasureResult, Read, ReadResult,
     ServiceAction,
 };
-use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
 use tokio::io::DuplexStream;
 use tokio::task::JoinHandle;
 

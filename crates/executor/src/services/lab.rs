@@ -5,8 +5,8 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, ServiceAction, ServiceFacts};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{HostError, HostErrorKind, ServiceAction, ServiceFacts};
 
 use super::QUERY_TIMEOUT_MS;
 use crate::lab::{Request, Response, call};

@@ -9,8 +9,8 @@ mod systemd;
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{
     CommandSpec, HostError, HostErrorKind, Output, ServiceAction, ServiceFacts,
 };
 

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{ServiceAction, ServiceFacts};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{ServiceAction, ServiceFacts};
 
 use super::{check_action_result, query, run};
 

@@ -3,8 +3,8 @@
 
 use std::collections::HashMap;
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, ServiceAction, ServiceFacts};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{HostError, HostErrorKind, ServiceAction, ServiceFacts};
 
 use super::sources::{SOURCES, fingerprint};
 use super::{check_action_result, query, run};

@@ -13,9 +13,9 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use k3sup_rs_cluster::protocol::ServiceFacts;
 use k3sup_rs_executor::lab::supervisor_socket;
 pub use k3sup_rs_executor::lab::{self as client, Request, Response};
+use k3sup_rs_protocol::ServiceFacts;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Mutex;

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use k3sup_rs_cluster::protocol::ServiceFacts;
 use k3sup_rs_executor::lab::ROOT_VARIABLE;
+use k3sup_rs_protocol::ServiceFacts;
 use rustix::process::Signal;
 use tokio::net::UnixDatagram;
 use tokio::process::{Child, Command};

@@ -1,7 +1,7 @@
 //! The Secrets as the datastore holds them. A server's configuration says only how it writes new ones.
 
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::checks::{Finding, check_secrets};
+use k3sup_rs_cluster::checks::{Finding, check_secrets, plain_secrets};
 use k3sup_rs_cluster::protocol::{ApiAction, StoredSecrets};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::InventoryConnector;
@@ -89,7 +89,7 @@ pub(super) async fn leave_no_plain_text(
         stored = inspect(inventory, connector).await;
     }
     let secrets = stored.map_err(|failure| failure.hint(RETRY_HINT))?;
-    if let Some(problem) = secrets.problem() {
+    if let Some(problem) = plain_secrets(&secrets) {
         return Err(Failure::new(ExitCode::HostFailed, problem).hint(RETRY_HINT));
     }
     if !secrets.is_in_own_store {

@@ -37,7 +37,6 @@ pub use inputs::{
     InputKind, InventoryInput, SettingDescription, describe_setting, ignoring_cause,
     intended_setting, read_inputs,
 };
-pub(crate) use labels::is_reserved_label;
 pub use node_settings::intended_value;
 pub use outline::{InventoryOutline, OutlineHost};
 pub use schema::{SchemaSubject, json_schema};

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use k3sup_rs_cluster::decisions::versions::has_change;
 use k3sup_rs_cluster::k3s::installed;
+use k3sup_rs_cluster::labels::is_reserved_label;
 use k3sup_rs_cluster::rolling::skew::{Version, store_refusal};
 use k3sup_rs_core::version::k3s_binary_version;
 use minijinja::value::Value;
@@ -13,7 +14,6 @@ use serde_json::{Map, Value as Json};
 
 use super::super::json::{from_json, to_json};
 use super::{add_filter, invalid, items_of, text_of};
-use crate::inventory::variables::is_reserved_label;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "k3s_settings", |arguments, _| settings_from_arguments(arguments));

@@ -6,10 +6,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use chrono::{DateTime, Local, Utc};
-use k3sup_rs_cluster::logs::time_of;
-use k3sup_rs_cluster::protocol::{LogPage, LogPosition, LogQuery};
+use k3sup_rs_protocol::{LogPage, LogPosition, LogQuery};
 use sha2::{Digest as _, Sha256};
 
+use super::time::time_of;
 use super::{PAGE_BYTES_MAX, oldest_time};
 
 /// The number of bytes by which a position is recognized. An inode would not reveal `copytruncate`.
@@ -130,7 +130,7 @@ mod tests {
     use std::fs;
     use std::time::Duration;
 
-    use k3sup_rs_cluster::protocol::{LogSource, LogWriter};
+    use k3sup_rs_protocol::{LogSource, LogWriter};
 
     use super::*;
     use crate::services::ServiceManager;

@@ -4,8 +4,8 @@ use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{HostError, LogLine, LogPage, LogQuery};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{HostError, LogLine, LogPage, LogQuery};
 use serde::Deserialize;
 use serde_json::Value as Json;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader, Lines};
@@ -169,7 +169,7 @@ impl JournalEntry {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{LogSource, LogWriter};
+    use k3sup_rs_protocol::{LogSource, LogWriter};
 
     use super::*;
 

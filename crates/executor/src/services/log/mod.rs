@@ -2,11 +2,12 @@
 
 mod file;
 mod journal;
+mod time;
 
 use std::path::PathBuf;
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{HostError, LogPage, LogQuery, LogSource, LogWriter};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{HostError, LogPage, LogQuery, LogSource, LogWriter};
 
 use super::{ServiceManager, check_name};
 use crate::blocking;

@@ -4,22 +4,31 @@
 //! Messages are plain values, sent as length-prefixed postcard frames. A batch of reads takes one
 //! round trip regardless of its length. The protocol is independent of what the requests are used
 //! for.
+//!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
 
-pub(crate) mod answers;
+mod answers;
 mod conditions;
 pub mod error;
 mod files;
+pub mod health;
 mod helm;
 mod http;
-pub(crate) mod kubernetes;
+pub mod installed_node;
+pub mod k3s;
+mod kubernetes;
+pub mod layout;
+pub mod log_components;
 mod logs;
 mod machine;
-pub(crate) mod maintenance;
+mod maintenance;
 mod mark;
 mod measure;
 mod parts;
-pub(crate) mod pods;
-pub(crate) mod store;
+mod pods;
+pub mod snapshots;
+mod store;
+pub mod view;
 
 pub use answers::{
     Cgroups, ChangeResult, Facts, HostError, HostErrorKind, Inode, Output, PackageFacts, PathFacts,

@@ -3,8 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::k3s::installed::K3sInstallation;
-use crate::profile::Profile;
-use crate::protocol::{Facts, KubernetesApi};
+use crate::{Facts, KubernetesApi};
 
 /// The distribution to provision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,6 +14,41 @@ pub enum Distribution {
     Embedded,
     /// Real K3s.
     K3s,
+}
+
+/// A distribution's names and paths.
+struct Names {
+    /// The name of a server's service. An agent's has the suffix `-agent`.
+    service: &'static str,
+    /// The file name of the node's binary.
+    binary: &'static str,
+    /// The default configuration directory.
+    config_dir: &'static str,
+    /// The default data directory.
+    data_dir: &'static str,
+    /// Returns the installations that were found on a host, whichever tool made them.
+    installations: fn(&Facts) -> &[K3sInstallation],
+}
+
+impl Distribution {
+    fn names(self) -> Names {
+        match self {
+            Self::Embedded => Names {
+                service: "k3sup",
+                binary: "k3sup-rs",
+                config_dir: "/etc/k3sup",
+                data_dir: "/var/lib/k3sup",
+                installations: |_| &[],
+            },
+            Self::K3s => Names {
+                service: "k3s",
+                binary: "k3s",
+                config_dir: "/etc/rancher/k3s",
+                data_dir: "/var/lib/rancher/k3s",
+                installations: |facts| &facts.k3s,
+            },
+        }
+    }
 }
 
 /// The role of a host.
@@ -58,7 +92,7 @@ impl Layout {
     /// Returns the paths for `distribution` and `role`. For a lab host, `lab_root` is the directory
     /// under which the same tree is created.
     pub fn new(distribution: Distribution, role: Role, lab_root: Option<&str>) -> Self {
-        let &Profile { service: name, binary, config_dir, data_dir, .. } = distribution.profile();
+        let Names { service: name, binary, config_dir, data_dir, .. } = distribution.names();
         let root = lab_root.unwrap_or_default().trim_end_matches('/');
         let bin_dir = format!("{root}/usr/local/bin");
         let service = match role {
@@ -154,7 +188,7 @@ pub fn external_installation(
     role: Role,
     facts: &Facts,
 ) -> Option<&K3sInstallation> {
-    let installations = (distribution.profile().installations)(facts);
+    let installations = (distribution.names().installations)(facts);
     installations.iter().find(|installed| installed.role() == role).filter(|first| !first.is_own)
 }
 
@@ -212,7 +246,7 @@ pub fn is_skipped_drop_in(name: &str) -> bool {
     name.starts_with("._") || name.starts_with(".#")
 }
 
-/// Returns the key in [`crate::protocol::MachineFacts::files`] for the `node-ip` of the built-in node of `layout`.
+/// Returns the key in [`crate::MachineFacts::files`] for the `node-ip` of the built-in node of `layout`.
 /// The rest of its configuration is left out, because it may have secrets.
 pub fn address_fact(layout: &Layout) -> String {
     format!("{}#node-ip", layout.config_file)

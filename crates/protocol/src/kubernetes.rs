@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::maintenance::{ConditionRequest, ConditionState};
 use super::pods::{KubeletRestart, PodRejection};
 use super::{HelmReleaseSet, PodProbe};
-use crate::health::rollouts::Applications;
-use crate::health::{ClusterObjects, HealthProbe, HealthProbeResult, WorkloadState};
+use crate::health::{Applications, ClusterObjects, HealthProbe, HealthProbeResult, WorkloadState};
 
 /// The means by which the executor on a server reaches the Kubernetes API.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -59,7 +59,7 @@ pub enum ReadResult {
     /// The result of [`Read::Snapshots`], sorted by name. A missing directory gives an empty list, unless its disk is missing.
     Snapshots(Vec<SnapshotView>),
     /// The result of [`Read::LogEnd`]; `None` if there is no log.
-    LogEnd(Option<crate::restore::LogEnd>),
+    LogEnd(Option<k3sup_rs_core::member::LogEnd>),
     /// The result of [`Read::StoreHash`]: the revision and the hash.
     StoreHash(i64, u32),
     /// The result of [`Read::Measure`].

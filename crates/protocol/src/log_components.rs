@@ -1,8 +1,8 @@
 //! Attributes the lines of a node's log to its components.
 
 use crate::layout::{Distribution, Layout};
-use crate::protocol::{LogLine, LogQuery, LogSource, LogWriter};
 use crate::view::LOG_COMPONENTS;
+use crate::{LogLine, LogQuery, LogSource, LogWriter};
 
 /// The component of the node's own lines, and of the service manager's lines about it.
 pub const NODE: &str = "node";

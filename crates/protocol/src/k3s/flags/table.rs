@@ -124,7 +124,7 @@ pub struct K3sFlag {
     pub(super) role: Option<Role>,
     pub(super) status: FlagStatus,
     /// A short or an old name.
-    pub(crate) alias: Option<&'static str>,
+    pub alias: Option<&'static str>,
     /// The environment variable that K3s reads if the flag is not set.
     pub(crate) env: Option<&'static str>,
     pub(crate) is_on_by_default: bool,

@@ -12,9 +12,9 @@ const _: fn(CertificateView) -> (String, String, String, u64) =
     };
 
 /// The sources that determine the message format.
-const SOURCES: [&[u8]; 21] = [
+const SOURCES: &[&[u8]] = &[
     env!("CARGO_PKG_VERSION").as_bytes(),
-    include_bytes!("../protocol.rs"),
+    include_bytes!("lib.rs"),
     include_bytes!("answers.rs"),
     include_bytes!("conditions.rs"),
     include_bytes!("files.rs"),
@@ -29,17 +29,24 @@ const SOURCES: [&[u8]; 21] = [
     include_bytes!("parts.rs"),
     include_bytes!("pods.rs"),
     include_bytes!("store.rs"),
-    include_bytes!("../layout.rs"),
-    include_bytes!("../snapshots/mod.rs"),
-    include_bytes!("../snapshots/status.rs"),
-    include_bytes!("../view.rs"),
-    include_bytes!("../k3s/installed/mod.rs"),
+    include_bytes!("layout.rs"),
+    include_bytes!("snapshots/mod.rs"),
+    include_bytes!("snapshots/status.rs"),
+    include_bytes!("view.rs"),
+    include_bytes!("k3s/installed/mod.rs"),
+    include_bytes!("health/aspect.rs"),
+    include_bytes!("health/claims.rs"),
+    include_bytes!("health/objects.rs"),
+    include_bytes!("health/probes.rs"),
+    include_bytes!("health/rollouts.rs"),
+    include_bytes!("health/shares.rs"),
+    include_bytes!("health/workloads.rs"),
 ];
 
 /// The 128-bit FNV-1a hash of those sources. It is embedded in every binary that uses it.
 pub static PROTOCOL_FINGERPRINT: [u8; 16] = {
     let mut hash: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
-    let mut sources = SOURCES.as_slice();
+    let mut sources = SOURCES;
     while let [source, others @ ..] = sources {
         let mut bytes = *source;
         while let [byte, rest @ ..] = bytes {

@@ -5,7 +5,7 @@ use std::io;
 
 use rustix::io::Errno;
 
-use crate::protocol::{HostError, HostErrorKind};
+use crate::{HostError, HostErrorKind};
 
 /// The result type of all host operations.
 pub type HostResult<T> = Result<T, HostError>;

@@ -7,7 +7,7 @@ const AHEAD_US_MAX: i64 = 2 * 86_400 * 1_000_000;
 
 /// Returns the time of `line` in microseconds since the Unix epoch. `now` supplies the time zone
 /// and the year for the formats that omit them.
-pub fn time_of<Zone: TimeZone>(line: &str, now: &DateTime<Zone>) -> Option<i64> {
+pub(super) fn time_of<Zone: TimeZone>(line: &str, now: &DateTime<Zone>) -> Option<i64> {
     let local = |text: &str, format: &str| {
         let (time, _) = NaiveDateTime::parse_and_remainder(text, format).ok()?;
         Some(now.timezone().from_local_datetime(&time).earliest()?.timestamp_micros())
