@@ -221,6 +221,18 @@ impl Context {
         self.observer.warning(message);
     }
 
+    /// Returns the result of a read that the command can do without. If it has failed, warns of the
+    /// `consequence` and of the cause.
+    pub(crate) fn or_warn<T>(
+        &self,
+        read: Result<T, impl Into<Failure>>,
+        consequence: &str,
+    ) -> Option<T> {
+        let warn =
+            |error: Failure| self.warning(&format!("warning: {consequence}: {}", error.message));
+        read.map_err(|error| warn(error.into())).ok()
+    }
+
     /// Asks the observer for confirmation, unless the options give it in advance.
     pub(crate) fn confirm(&self, question: &str) -> Result<(), Failure> {
         if self.options.assume_yes { Ok(()) } else { self.observer.confirm(question) }

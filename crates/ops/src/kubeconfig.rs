@@ -171,7 +171,7 @@ pub(crate) fn is_address_of(url: &str, host: &Host) -> bool {
 }
 
 /// Returns the address used to connect to `host`.
-fn connection_address(host: &Host) -> String {
+pub(crate) fn connection_address(host: &Host) -> String {
     match host.connection() {
         Connection::Ssh(ssh) => ssh.address.clone(),
         Connection::Lab { address } => address.to_string(),

@@ -36,10 +36,10 @@ pub async fn reset(context: &Context) -> Result<(), Failure> {
                 .collect();
             if let Err(refusal) = require_other_api_server(&inventory, &nodes)
                 && !operation.envelope.targets_only_strangers()
-                && !health(context, HealthScope::ControlPlane).await?.ready_api_servers().is_empty()
-            {
-                return Err(refusal);
-            }
+                {
+if !health(context, HealthScope::ControlPlane).await?.ready_api_servers().is_empty() { return Err(refusal); }
+context.warning(&format!("warning: {}, and none is known to be ready", refusal.message));
+}
             // The volumes of a cluster that goes on are still its data.
             let erases_volumes = whole || operation.envelope.targets_only_strangers();
             let fate = if erases_volumes { Fate::Erased } else { Fate::Inherited };

@@ -72,7 +72,10 @@ pub async fn adopt(context: &Context, request: &AdoptRequest) -> Result<AdoptOut
         Ok::<_, Failure>((parse_inventory(&file, &text)?, text, adopted))
     };
     let (mut inventory, mut text, mut adopted) = generate(&request.cluster_name(path))?;
-    let recorded = operation::records(context, &inventory).await.unwrap_or_default().name;
+    let records = operation::records(context, &inventory).await;
+    let recorded = context
+        .or_warn(records, "the name that the hosts record for their cluster is unknown")
+        .and_then(|records| records.name);
     match recorded.filter(|name| *name != inventory.cluster_name) {
         Some(name) if request.name.is_none() => (inventory, text, adopted) = generate(&name)?,
         Some(name) => context.warning(&format!(

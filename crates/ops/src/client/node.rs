@@ -16,6 +16,7 @@ use k3sup_rs_cluster::protocol::{
 use k3sup_rs_cluster::restore::LogEnd;
 use k3sup_rs_cluster::snapshots::{ServerSnapshotStatus, SnapshotView};
 use k3sup_rs_cluster::view::{CertificateView, ClusterView, DiskView};
+use k3sup_rs_core::observed::Observed;
 use k3sup_rs_node::node::identity;
 use k3sup_rs_runner::NodeLocation;
 
@@ -31,7 +32,7 @@ pub(crate) struct ServerObservation {
     pub(crate) disk: Option<DiskView>,
     /// Whether `disk` is `None` only because the identity of a built-in node is damaged.
     pub(crate) has_damaged_identity: bool,
-    pub(crate) view: Option<ClusterView>,
+    pub(crate) view: Observed<Option<ClusterView>>,
     pub(crate) is_running: bool,
     /// The entries of `server` and `server/db`, relative to the data directory.
     pub(crate) paths: Vec<String>,
@@ -91,8 +92,9 @@ impl HostClient<'_> {
         let count = reads.len();
         let mut replies = self.session().read(reads).await;
         // A node that hangs, or whose certificates are damaged, must not prevent a restore.
+        let mut view_error = None;
         if let Ok([_, _, _, view @ Err(_), ..]) = replies.as_deref_mut() {
-            *view = Ok(ReadResult::Cluster(None));
+            view_error = std::mem::replace(view, Ok(ReadResult::Cluster(None))).err();
         }
         let mut has_damaged_identity = false;
         if let (Ok([_, _, disk @ Err(_), ..]), None) = (replies.as_deref_mut(), &node.k3s) {
@@ -127,7 +129,10 @@ impl HostClient<'_> {
             last_restore: last_restore.take(),
             disk: disk.take(),
             has_damaged_identity,
-            view: view.take().map(|view| *view),
+            view: Observed::read(
+                "its node's view of the cluster",
+                view_error.map_or_else(|| Ok(view.take().map(|view| *view)), Err),
+            ),
             is_running: service.active || service.starting,
             paths: in_server.chain(in_db).collect(),
         })

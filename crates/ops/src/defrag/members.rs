@@ -89,6 +89,7 @@ pub(super) async fn find(
         (false, _) => Ok((members, failures::messages(&problems))),
         (true, true) => Err(Failure::new(ExitCode::Error, "no server has an etcd member")
             .hint("if the cluster is not installed yet, run `k3sup-rs up`")
+            .hint("if it is, check that the disks with its data are mounted")
             .hint("SQLite and external datastores are maintained with their own tools")),
         (true, false) => {
             let summary = "no member of the etcd cluster answers";

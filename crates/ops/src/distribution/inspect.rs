@@ -6,6 +6,7 @@ use k3sup_rs_cluster::protocol::{MeasureRequest, StoreEndpoint};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_runner::reach::InventoryConnector;
 
+use crate::Context;
 use crate::server::ServerSession;
 
 /// Reads the state of servers.
@@ -24,6 +25,7 @@ pub(crate) trait Inspect {
     /// Adds the servers' newest snapshots to `view`, unless the nodes report them themselves.
     async fn add_snapshot_status(
         &self,
+        context: &Context,
         inventory: &Inventory,
         connector: &InventoryConnector,
         view: &mut ClusterView,

@@ -8,7 +8,7 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::Context;
-use crate::client::HostClient;
+use crate::client::{ClientResult, HostClient};
 use crate::upgrade::FollowUp;
 
 /// The result of resolving the version to upgrade to.
@@ -37,7 +37,7 @@ pub(crate) trait Upgrade {
         &self,
         client: &mut HostClient<'_>,
         layout: &Layout,
-    ) -> Option<String>;
+    ) -> ClientResult<Option<String>>;
 
     /// Returns the release that the servers run after a restore, if `installed` is the current one.
     fn release_after_restore(

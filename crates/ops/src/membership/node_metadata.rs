@@ -23,7 +23,12 @@ pub(super) async fn save(
     let Some(host) = target.host(name).filter(|_| kubernetes::is_enabled(target)) else { return };
     let mut names = vec![name.to_owned()];
     if !context.options.check {
-        names.extend(node_name(context, target, host).await.filter(|it| it != name));
+        let other = node_name(context, target, host).await;
+        let other = context.or_warn(
+            other,
+            "the new node gets the old one's labels only if it has its host's name",
+        );
+        names.extend(other.flatten().filter(|other| other != name));
     }
     match store(context, node, &Successor { names, is_same_host }).await {
         Ok(items) if items.is_empty() => {}
@@ -46,20 +51,33 @@ pub(super) async fn discard(context: &Context, inventory: &Inventory, nodes: &[L
         return;
     }
     for node in nodes.iter().filter(|node| node.reachable) {
-        if let Ok(client) = connect(context, node).await {
-            drop(forget_successor(&client, &node.node).await);
-        }
+        let forget = async {
+            let result = forget_successor(&connect(context, node).await?, &node.node).await;
+            result.map_err(|error| Failure::new(ExitCode::HostFailed, error.to_string()))
+        };
+        context
+            .or_warn(forget.await, "a drain may count on the successor of an abandoned `replace`");
     }
 }
 
 /// Returns the name of the node of `host`, if that can differ from its name in the inventory.
-async fn node_name(context: &Context, inventory: &Inventory, host: &Host) -> Option<String> {
-    let connector = context.connector(inventory).ok()?;
-    let facts = ServerSession::open(inventory, &connector, host).await.ok()?.facts;
-    let (engine, role, distribution) = (Engine::new(), host.role()?, inventory.distribution);
-    let location =
-        NodeLocation::locate(&engine, &host.name, role, &host.vars, &facts, distribution);
-    Some(location.k3s?.name)
+async fn node_name(
+    context: &Context,
+    inventory: &Inventory,
+    host: &Host,
+) -> Result<Option<String>, Failure> {
+    let facts = ServerSession::open(inventory, &context.connector(inventory)?, host).await?.facts;
+    let locate = |role| {
+        NodeLocation::locate(
+            &Engine::new(),
+            &host.name,
+            role,
+            &host.vars,
+            &facts,
+            inventory.distribution,
+        )
+    };
+    Ok(host.role().and_then(|role| Some(locate(role).k3s?.name)))
 }
 
 async fn store(

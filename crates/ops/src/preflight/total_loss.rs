@@ -3,7 +3,7 @@
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::snapshots::SnapshotView;
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::{configured_address, eval_host_var};
 use k3sup_rs_volumes::{BackupChoice, Volume};
 
@@ -230,7 +230,6 @@ async fn read(
         .with_inventory(inventory)
         .without_server_tokens();
     let file = reader.fetch(&view.location).await?;
-    let placement = Placement::of_snapshot(&reader.open(&file)?.contents)
-        .map_err(|reason| Failure::new(ExitCode::BadInput, reason))?;
+    let placement = Placement::of_snapshot(&reader.open(&file)?.contents)?;
     Ok((SnapshotView { created_unix_s: view.created_unix_s, ..file.view.clone() }, placement))
 }

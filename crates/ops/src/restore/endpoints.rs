@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_kube::Client;
 use k3sup_rs_kube::former_addresses::PodAddresses;
 
@@ -28,8 +28,16 @@ impl<'a> ValidEndpoints<'a> {
     pub(super) async fn read(job: &'a RestoreJob<'a>, is_serving: bool) -> Self {
         let mut addresses = None;
         if is_serving {
-            let read = async { PodAddresses::read(&connect(job).await.ok()?).await.ok() };
-            addresses = tokio::time::timeout(READ_TIMEOUT, read).await.ok().flatten();
+            let read = async {
+                let addresses = PodAddresses::read(&connect(job).await?).await;
+                addresses.map_err(|error| Failure::new(ExitCode::HostFailed, error.to_string()))
+            };
+            let late =
+                |_| Err(Failure::new(ExitCode::Unreachable, "the API does not respond in time"));
+            let read = tokio::time::timeout(READ_TIMEOUT, read).await.unwrap_or_else(late);
+            addresses = job
+                .context
+                .or_warn(read, "Services will have no endpoints until the pods report again");
         }
         Self { job, addresses: addresses.unwrap_or_default(), is_done: Cell::new(false) }
     }

@@ -70,7 +70,12 @@ pub(super) async fn run(
     let left_out: Vec<&Host> = job.inventory.servers().filter(|it| !takes_part(it)).collect();
     let inventory = left_out.iter().fold(job.inventory.clone(), |rest, it| rest.without(&it.name));
     let connector = job.context.connector(&inventory)?;
-    let has_api = kubernetes::is_enabled(&inventory) && servers.find_serving().is_some();
+    let is_serving = servers.find_serving().is_some();
+    // A rollback may return to empty hosts.
+    if !is_serving && intent.operation != FenceOperation::Rollback {
+        job.context.warning("warning: no server is serving, so the restored cluster was not checked or cleaned up; run `k3sup-rs doctor`");
+    }
+    let has_api = kubernetes::is_enabled(&inventory) && is_serving;
     if has_api {
         let client = kubernetes::connect(&inventory, &connector).await;
         undo_cordons(job, client.as_ref()).await?;

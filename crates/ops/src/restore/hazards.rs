@@ -31,17 +31,28 @@ pub(super) fn old_cas(job: &RestoreJob<'_>, snapshot: &SelectedSnapshot) -> Opti
 pub(super) fn shared_folder(
     servers: &RestoreServers<'_>,
     snapshot: &SelectedSnapshot,
-    Folder { url, prunes_original }: &Folder,
+    Folder { url, .. }: &Folder,
 ) -> Option<Harm> {
     let own: Vec<&String> = servers.connected.iter().flat_map(|it| &it.facts.addresses).collect();
-    let former =
-        other_servers(&snapshot.volumes.nodes, &own).filter(|_| *prunes_original)?.join(", ");
+    let former = other_servers(&snapshot.volumes.nodes, &own)?.join(", ");
     let message = format!(
         "the snapshot's servers were at {former}; if they still run, the restored cluster would delete their snapshots in {url}"
     );
+    Some(drill_in_folder(message, url))
+}
+
+/// A snapshot whose servers cannot be read may be that of such an original too.
+pub(super) fn unknown_servers(reason: &str, Folder { url, .. }: &Folder) -> Harm {
+    let message = format!(
+        "the snapshot's servers cannot be read ({reason}); if they are other hosts and still run, the restored cluster would delete their snapshots in {url}"
+    );
+    drill_in_folder(message, url)
+}
+
+fn drill_in_folder(message: String, url: &str) -> Harm {
     let separate = format!("set another `snapshot.s3.folder`, and restore the snapshot {url}/NAME");
     let refusal = Refusal::new(message, Remedy::manual(separate).when("this is a drill"));
-    Some(Harm::new(Risk::SharedFolder, refusal.unchanged(UNTOUCHED)))
+    Harm::new(Risk::SharedFolder, refusal.unchanged(UNTOUCHED))
 }
 
 /// Returns the addresses of the servers among `nodes`, if there are any and none is among `own`.

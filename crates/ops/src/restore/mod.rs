@@ -81,14 +81,16 @@ async fn restore_snapshot(
     }
     let mut folder = None;
     if states.iter().all(|host| host.disk.is_none()) {
-        folder = s3_checks::before_restore(&job.inventory, &job.snapshots, &snapshot.view).await?;
+        folder =
+            s3_checks::before_restore(job.context, &job.inventory, &job.snapshots, &snapshot.view)
+                .await?;
     }
     notes
         .extend(folder.as_ref().map(|it| format!("the restored cluster will write to {}", it.url)));
-    let needs_nodes = folder.as_ref().is_some_and(|it| it.prunes_original);
+    let folder = folder.filter(|folder| folder.prunes_original);
     let has_empty_server = servers.connected.iter().any(|it| it.k3s_installation().is_none());
     let volume_notes =
-        volumes::plan(job, &mut snapshot, &intent.first, has_empty_server, needs_nodes);
+        volumes::plan(job, &mut snapshot, &intent.first, has_empty_server, folder.as_ref());
     notes.extend(Box::pin(volume_notes).await?);
     let shared_folder = folder.and_then(|it| hazards::shared_folder(&servers, &snapshot, &it));
     for harm in [hazards::old_cas(job, &snapshot), shared_folder].into_iter().flatten() {

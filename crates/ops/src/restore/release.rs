@@ -9,6 +9,7 @@ use serde_json::{Map, Value as Json};
 
 use super::check::UNTOUCHED;
 use super::job::RestoreJob;
+use super::server::UNKNOWN_RELEASE;
 use super::servers::RestoreServers;
 use super::{RestoreOutcome, RestoreRequest};
 use crate::server::ServerSession;
@@ -21,8 +22,8 @@ fn is_same(first: &str, second: &str) -> bool {
     Version::parse(first) == Version::parse(second)
 }
 
-fn newest(versions: Vec<String>) -> Option<String> {
-    versions.into_iter().max_by_key(|version| Version::parse(version))
+pub(super) fn newest(versions: Vec<Option<String>>) -> Option<String> {
+    versions.into_iter().flatten().max_by_key(|version| Version::parse(version))
 }
 
 /// The release that the servers run after a restore.
@@ -38,13 +39,7 @@ pub(super) async fn plan(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
 ) -> Option<ReleasePlan> {
-    let mut versions = Vec::new();
-    for server in &mut servers.connected {
-        versions.extend(
-            job.distribution.installed_release(&mut server.client, &server.location.layout).await,
-        );
-    }
-    let installed = newest(versions);
+    let installed = servers.newest_release().await;
     let next = job.distribution.release_after_restore(&job.inventory, installed.as_deref())?;
     let is_change = installed.as_ref().is_some_and(|it| !is_same(it, &next));
     let note = match (installed, kubernetes::version(&job.inventory)) {
@@ -112,15 +107,16 @@ async fn installed_release(context: &Context, inventory: &Inventory) -> Result<S
     let (connector, distribution) =
         (context.connector(inventory)?, distribution::select(inventory.distribution));
     let reads = inventory.servers().map(async |host| {
-        let mut server = ServerSession::open(inventory, &connector, host).await.ok()?;
-        distribution.installed_release(&mut server.client, &server.location.layout).await
+        let release = async {
+            let mut server = ServerSession::open(inventory, &connector, host).await?;
+            distribution.installed_release(&mut server.client, &server.location.layout).await
+        };
+        context.or_warn(release.await, UNKNOWN_RELEASE).flatten()
     });
-    newest(futures::future::join_all(reads).await.into_iter().flatten().collect()).ok_or_else(
-        || {
-            Failure::new(ExitCode::Unreachable, "no reachable server has a release installed")
-                .hint("run `k3sup-rs doctor` for the cause")
-        },
-    )
+    newest(futures::future::join_all(reads).await).ok_or_else(|| {
+        Failure::new(ExitCode::Unreachable, "no reachable server has a release installed")
+            .hint("run `k3sup-rs doctor` for the cause")
+    })
 }
 
 /// Returns the snapshot from before the last upgrade, or before the last one from `requested`, and its release.
@@ -132,7 +128,12 @@ async fn find_snapshot(
 ) -> Result<(String, String), Failure> {
     let mut reader =
         SnapshotReader::new(context, &SnapshotAccess::default(), &[])?.with_inventory(inventory);
-    let (mut candidates, _) = reader.list("latest").await?;
+    let (mut candidates, unlisted) = reader.list("latest").await?;
+    for Failure { message, .. } in unlisted {
+        context.warning(&format!(
+            "warning: a later snapshot `{SNAPSHOT_NAME}-…` may exist: {message}"
+        ));
+    }
     candidates.retain(|it| it.view.name.starts_with(SNAPSHOT_NAME));
     let mut others = Vec::new();
     for stored in candidates.iter().rev() {

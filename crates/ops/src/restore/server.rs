@@ -11,11 +11,13 @@ use k3sup_rs_cluster::protocol::{Change, Facts, FileContent, HostErrorKind, Serv
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::view::{ClusterView, DiskView};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_runner::NodeLocation;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::job::RestoreJob;
+use crate::Context;
 use crate::client::{ClientError, HostClient, put_private_file};
 use crate::distribution::Distribution;
 use crate::server::ServerSession;
@@ -23,12 +25,17 @@ use crate::server::ServerSession;
 /// The cluster ID of data whose identity is damaged. It equals no real one, so the data is set aside.
 pub(crate) const UNKNOWN_CLUSTER: &str = "unknown";
 
+pub(super) const UNKNOWN_RELEASE: &str =
+    "the release of a server is unknown, and is not considered";
+
 /// A reachable server.
 pub(crate) struct RestoreServer {
     pub(crate) name: String,
     pub(crate) location: NodeLocation,
     pub(crate) facts: Facts,
     pub(crate) view: Option<ClusterView>,
+    /// The last failure to read `view` that was reported. Waits observe a server every second.
+    view_error: Option<ReadError>,
     pub(super) distribution: &'static dyn Distribution,
     pub(crate) client: HostClient<'static>,
     pub(crate) restored: Option<Fence>,
@@ -53,6 +60,7 @@ impl RestoreServer {
             location,
             facts,
             view: None,
+            view_error: None,
             distribution,
             client,
             restored: None,
@@ -92,6 +100,12 @@ impl RestoreServer {
         Ok(content.and_then(|content| Token::parse(std::str::from_utf8(&content).ok()?).ok()))
     }
 
+    /// Returns the installed release. A binary that is damaged must not prevent a restore.
+    pub(crate) async fn release(&mut self, context: &Context) -> Option<String> {
+        let release = self.distribution.installed_release(&mut self.client, &self.location.layout);
+        context.or_warn(release.await, UNKNOWN_RELEASE).flatten()
+    }
+
     /// Reads the facts again, after a playbook has installed or configured the node.
     pub(crate) async fn refresh_facts(&mut self) -> Result<(), Failure> {
         let was_empty = self.facts.k3s.is_empty();
@@ -110,10 +124,21 @@ impl RestoreServer {
     /// aside, by the `stamp` in its name: the timestamp that starts the restore's ID.
     pub(super) async fn observe(
         &mut self,
+        context: &Context,
         intent: Option<&RestoreIntent>,
     ) -> Result<RestoreServerState, Failure> {
         let stamp = intent.map(|intent| restore_stamp(&intent.id));
         let observed = self.client.observe_server(&self.location).await?;
+        let view = observed.view.into_known().unwrap_or_else(|error| {
+            if self.view_error.as_ref() != Some(&error) {
+                context.warning(&format!(
+                    "warning: {} counts as not serving, because {error}",
+                    self.name
+                ));
+            }
+            self.view_error = Some(error);
+            None
+        });
         let store_backup = stamp.map(|stamp| format!("server/db/{}", backup_dir_name(stamp)));
         let credentials_backup =
             stamp.and_then(|stamp| self.distribution.credentials_backup(stamp));
@@ -125,7 +150,7 @@ impl RestoreServer {
             // A fence file that cannot be parsed still counts as a fence.
             fence: observed.fence.map(|text| serde_json::from_slice(&text).unwrap_or_default()),
             disk: observed.disk,
-            ready: observed.view.as_ref().is_some_and(|view| view.ready),
+            ready: view.as_ref().is_some_and(|view| view.ready),
             running: observed.is_running,
             aside: self.has_store_backup || exists(credentials_backup),
         };
@@ -138,7 +163,7 @@ impl RestoreServer {
         let is_earlier = |fence: &Fence| intent.is_some_and(|intent| fence.restore_id < intent.id);
         state.fence.take_if(|fence| is_earlier(fence) && super::recovery::is_replaceable(fence));
         self.restored = observed.last_restore.and_then(|text| serde_json::from_slice(&text).ok());
-        self.view = observed.view;
+        self.view = view;
         self.distribution.identify_cluster(self, &mut state);
         Ok(state)
     }

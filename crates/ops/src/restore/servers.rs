@@ -15,10 +15,12 @@ use super::check::UNTOUCHED;
 use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::source::SelectedSnapshot;
+use crate::Context;
 use crate::client::put_private_file;
 
 /// All servers of the inventory.
 pub(crate) struct RestoreServers<'a> {
+    context: &'a Context,
     hosts: Vec<&'a Host>,
     pub(crate) connected: Vec<RestoreServer>,
 }
@@ -51,7 +53,7 @@ impl<'a> RestoreServers<'a> {
             let remedy = Remedy::manual("make it absolute").then_again();
             return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
         }
-        Ok(Self { hosts, connected })
+        Ok(Self { context: job.context, hosts, connected })
     }
 
     /// Observes all servers. With an intent, also detects the data that this restore has moved
@@ -60,7 +62,8 @@ impl<'a> RestoreServers<'a> {
         &mut self,
         intent: Option<&RestoreIntent>,
     ) -> Result<Vec<RestoreServerState>, Failure> {
-        let observations = self.connected.iter_mut().map(|server| server.observe(intent));
+        let observations =
+            self.connected.iter_mut().map(|server| server.observe(self.context, intent));
         let observed: Vec<RestoreServerState> =
             join_all(observations).await.into_iter().collect::<Result<_, _>>()?;
         let observation = self.hosts.iter().map(|host| {
@@ -91,6 +94,12 @@ impl<'a> RestoreServers<'a> {
     /// Returns one of the [`Self::serving`] servers, if possible one with the API.
     pub(super) fn find_serving(&mut self) -> Option<&mut RestoreServer> {
         self.serving().min_by_key(|server| !server.runs_api())
+    }
+
+    /// Returns the newest release on any server.
+    pub(crate) async fn newest_release(&mut self) -> Option<String> {
+        let releases = self.connected.iter_mut().map(|server| server.release(self.context));
+        super::release::newest(join_all(releases).await)
     }
 
     /// Returns the server `name`.

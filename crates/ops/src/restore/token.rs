@@ -43,7 +43,9 @@ async fn candidates(
         for relative_path in std::iter::once("server/token").chain(backup_token_path.as_deref()) {
             tokens.extend(server.read_token(server.data_path(relative_path)).await?);
         }
-        tokens.extend(archived(&mut server.client, &server.location.layout.data_dir).await);
+        let kept = archived(&mut server.client, &server.location.layout.data_dir).await;
+        tokens
+            .extend(job.context.or_warn(kept, crate::token::UNKNOWN_ARCHIVE).into_iter().flatten());
     }
     Ok(tokens)
 }

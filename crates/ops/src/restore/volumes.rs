@@ -9,8 +9,9 @@ use k3sup_rs_runner::volumes::{restores_files, skipped_claims};
 use k3sup_rs_volumes::{BackupChoice, RestoreResult, Volume};
 
 use super::job::RestoreJob;
-use super::node_names;
 use super::source::SelectedSnapshot;
+use super::{hazards, node_names};
+use crate::snapshot::s3_checks::Folder;
 use crate::volume::forecast::{Forecast, Located, Prospect, Repository};
 use crate::volume::placement::{HostVolumes, Placement};
 use crate::volume::repositories;
@@ -98,28 +99,33 @@ pub(super) async fn plan(
     snapshot: &mut SelectedSnapshot,
     server: &str,
     has_empty_server: bool,
-    needs_nodes: bool,
+    pruned_folder: Option<&Folder>,
 ) -> Result<Vec<String>, Failure> {
     let is_needed = includes_files(&job.inventory);
     let has_names = node_names::depend_on_snapshot(&job.inventory);
     // A note alone is not worth a download.
     if !kubernetes::is_enabled(&job.inventory)
-        || !(is_needed || has_names || needs_nodes || snapshot.local.is_some())
+        || !(is_needed || has_names || pruned_folder.is_some() || snapshot.local.is_some())
     {
         return Ok(Vec::new());
     }
-    let read = super::loss::open(job, snapshot, server).await.and_then(|(_, contents)| {
-        Placement::of_snapshot(&contents).map_err(|reason| Failure::new(ExitCode::BadInput, reason))
-    });
-    snapshot.volumes = match read {
+    let read = super::loss::open(job, snapshot, server).await;
+    snapshot.volumes = match read.and_then(|(_, contents)| Placement::of_snapshot(&contents)) {
+        Ok(placement) => placement,
         Err(failure) if is_needed => {
             return Err(failures::prefixed("cannot read the snapshot's volumes", failure)
                 .hint(WITHOUT_FILES));
         }
-        Err(failure) if has_names => {
-            return Ok(vec![node_names::without_snapshot(failure, has_empty_server)?]);
+        Err(failure) => {
+            if let Some(folder) = pruned_folder {
+                job.context.require_consent(hazards::unknown_servers(&failure.message, folder))?;
+            }
+            return Ok(vec![if has_names {
+                node_names::without_snapshot(failure, has_empty_server)?
+            } else {
+                format!("the snapshot's volumes are unknown: {}", failure.message)
+            }]);
         }
-        other => other.unwrap_or_default(),
     };
     refuse_unknown_claims(&job.inventory, &snapshot.volumes)?;
     let (cluster, repositories) = (&job.inventory.cluster_name, list(job, snapshot).await);

@@ -72,19 +72,24 @@ pub async fn status(context: &Context) -> Result<EncryptionReport, Failure> {
     let mut state = distribution.encryption_state(&inventory, &connector).await?;
     let mut plain_secrets = None;
     if state.enable == Some(true) {
-        match stored::inspect(&inventory, &connector).await {
-            Ok(secrets) => plain_secrets = Some(secrets.plain.len()),
-            Err(failure) => context.warning(&format!("warning: {}", failure.message)),
-        }
+        let secrets = stored::inspect(&inventory, &connector).await;
+        plain_secrets = context
+            .or_warn(secrets, "Secrets may be in plain text")
+            .map(|secrets| secrets.plain.len());
     }
     if plain_secrets > Some(0) && matches!(&*state.stage, "start" | "reencrypt_finished") {
         "partly_encrypted".clone_into(&mut state.stage);
     }
     let mut reencryption_error = None;
-    if state.stage == "reencrypt_active"
-        && let Ok(client) = kubernetes::connect(&inventory, &connector).await
-    {
-        reencryption_error = last_error(client.list(REENCRYPTION_EVENTS).await.unwrap_or_default());
+    if state.stage == "reencrypt_active" {
+        let events = async {
+            let events =
+                kubernetes::connect(&inventory, &connector).await?.list(REENCRYPTION_EVENTS).await;
+            events.map_err(|error| Failure::new(ExitCode::HostFailed, error.to_string()))
+        };
+        reencryption_error = context
+            .or_warn(events.await, "K3s may have given up the re-encryption")
+            .and_then(last_error);
     }
     Ok(EncryptionReport { state, plain_secrets, reencryption_error })
 }

@@ -16,6 +16,8 @@ pub(super) enum SnapshotError {
     Io(#[from] std::io::Error),
     #[error("S3 is not configured")]
     NoBucket,
+    #[error("the node is installed, but {data_dir} has none of its data")]
+    NoData { data_dir: String },
     #[error("the server is not connected")]
     NotConnected,
     #[error("the snapshot's name {reason}")]
@@ -33,6 +35,9 @@ impl From<SnapshotError> for Failure {
         let message = error.to_string();
         match error {
             SnapshotError::Host(error) => error.cause.to_failure(message),
+            SnapshotError::NoData { .. } => Self::new(ExitCode::HostFailed, message).hint(
+                "mount its disk if that is not mounted; `k3sup-rs doctor` has further advice",
+            ),
             _ => Self::new(ExitCode::HostFailed, message),
         }
     }

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::inventory::{Connection, Inventory};
+use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -20,6 +20,7 @@ use super::selection::{describe_request, newest, select};
 use super::stores::{S3, SnapshotStores, StoredSnapshot};
 use super::{KeySource, settings, token};
 use crate::context::Context;
+use crate::kubeconfig::connection_address;
 use crate::scratch::Scratch;
 use crate::step_journal::StepJournal;
 use crate::{cluster_state, failures};
@@ -100,7 +101,7 @@ async fn download_to_file(
         }
         Some(key) => {
             let token = find_token(context, inventory, &view).await?;
-            let manifest = manifest(inventory, stores, view.clone(), &token).await;
+            let manifest = manifest(context, inventory, stores, view.clone(), &token).await;
             let mut content = File::open(&local_path)
                 .map_err(|error| cluster_state::io_failure(&local_path, &error))?;
             bundle::seal(&request.file, &manifest, &mut content, &key).map_err(|error| {
@@ -201,6 +202,7 @@ pub(super) fn verify_download(
 
 /// Builds the bundle's manifest: the servers, their versions, the CA hash and the token.
 async fn manifest(
+    context: &Context,
     inventory: &Inventory,
     stores: &mut SnapshotStores,
     view: SnapshotView,
@@ -208,17 +210,14 @@ async fn manifest(
 ) -> BundleManifest {
     let mut manifest = BundleManifest::new(&inventory.cluster_name, inventory.distribution, view);
     for host in inventory.servers() {
-        let address = match host.connection() {
-            Connection::Ssh(ssh) => ssh.address.clone(),
-            Connection::Lab { address } => address.to_string(),
-            Connection::Container(container) => container.name.clone(),
-            Connection::Local => "127.0.0.1".to_owned(),
-        };
-        manifest.servers.insert(host.name.clone(), address);
+        manifest.servers.insert(host.name.clone(), connection_address(host));
     }
     for server in &mut stores.servers {
         let read = server.location.cluster_read();
-        if let Ok(Some(view)) = server.client.cluster_view(read).await {
+        let view = server.client.cluster_view(read).await;
+        if let Some(Some(view)) =
+            context.or_warn(view, "the bundle may lack the versions of the nodes")
+        {
             manifest.ca_hash = Some(view.ca_hash).filter(|hash| !hash.is_empty());
             let nodes = view.nodes.into_iter();
             manifest.versions = nodes.map(|node| (node.name, node.version)).collect();

@@ -31,8 +31,12 @@ impl Lineage {
 
     /// Returns whether the servers have a cluster, and `view` is known to be of another.
     pub(crate) fn is_foreign(&self, view: &SnapshotView) -> bool {
-        let is_other = |id| !self.current.contains(id) && !self.ancestors.contains(id);
-        !self.current.is_empty() && cluster_of(view).is_some_and(is_other)
+        !self.current.is_empty() && self.other_cluster(view).is_some()
+    }
+
+    /// Returns the cluster of `view`, unless the servers are known to have or have had it.
+    pub(crate) fn other_cluster<'a>(&self, view: &'a SnapshotView) -> Option<&'a String> {
+        cluster_of(view).filter(|id| !self.current.contains(id) && !self.ancestors.contains(id))
     }
 
     /// Returns whether retention may delete `view`. An ancestor may still be running, and use the bucket.

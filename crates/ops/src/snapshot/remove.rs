@@ -185,8 +185,7 @@ fn last_of_a_cluster<'a>(
     lineage: &Lineage,
 ) -> Option<&'a StoredSnapshot> {
     let is_good = |snapshot: &&StoredSnapshot| snapshot.view.problem.is_none();
-    let other_cluster =
-        |view: &SnapshotView| lineage.is_foreign(view).then(|| view.cluster_id.clone());
+    let other_cluster = |view: &SnapshotView| lineage.other_cluster(view).cloned();
     let removed = places_and_names(selected);
     let kept = listed.iter().filter(|it| !removed.contains(&(&it.place, &it.view.name)));
     let covered: BTreeSet<_> = kept.filter(is_good).map(|it| other_cluster(&it.view)).collect();

@@ -14,10 +14,12 @@ use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::Progress;
 use serde_json::json;
 
+use super::error::SnapshotError;
 use super::lineage::Lineage;
 use super::s3_folder::S3Folder;
 use super::s3_probe::{self, OWNER, S3Probe, S3ProbeResult};
 use super::{SnapshotSettings, settings};
+use crate::client::{ClientError, ErrorCause};
 use crate::restore::check::UNTOUCHED;
 use crate::server::ServerSession;
 use crate::{Context, cluster_state};
@@ -30,28 +32,39 @@ fn with_keys(settings: &SnapshotSettings) -> Option<&S3Config> {
     settings.s3.as_ref().filter(|it| !it.access_key.is_empty())
 }
 
-/// Runs `probe` on the first server that can, and leaves out the snapshots of other clusters.
+/// Runs `probe` on the first server that can, and leaves out the snapshots of other clusters. Returns `None`
+/// if no server is reachable, which every command reports itself.
 async fn run_on_a_server(
     inventory: &Inventory,
     connector: &InventoryConnector,
     settings: &SnapshotSettings,
     mut probe: S3Probe,
 ) -> Option<S3ProbeResult> {
+    let mut untested = None;
     for host in inventory.servers() {
-        let Ok(mut server) = ServerSession::open(inventory, connector, host).await else {
-            continue;
+        let attempt = async {
+            let mut server = ServerSession::open(inventory, connector, host).await?;
+            probe.folder = S3Folder::of(settings, [&server.facts]).unwrap_or_default();
+            let mut result: S3ProbeResult = server.client.task("s3", &json!(probe), false).await?;
+            match server.client.disk(&server.location).await {
+                Ok(disk) => {
+                    let lineage = Lineage::of(&disk);
+                    result.snapshots.retain(|snapshot| !lineage.is_foreign(snapshot));
+                }
+                Err(error) => result
+                    .warnings
+                    .push(format!("the snapshots in S3 may be of other clusters: {error}")),
+            }
+            result.failure = result.failure.map(|reason| format!("{}: {reason}", host.name));
+            Ok(result)
         };
-        probe.folder = S3Folder::of(settings, [&server.facts])?;
-        let Ok(mut result) = server.client.task::<S3ProbeResult>("s3", &json!(probe), false).await
-        else {
-            continue;
-        };
-        let lineage = Lineage::of(&server.client.disk(&server.location).await.unwrap_or_default());
-        result.snapshots.retain(|it| !lineage.is_foreign(it));
-        result.failure = result.failure.map(|reason| format!("{}: {reason}", host.name));
-        return Some(result);
+        match attempt.await {
+            Ok(result) => return Some(result),
+            Err(ClientError { cause: ErrorCause::Connection(_), .. }) => {}
+            Err(error) => untested = Some(error.to_string()),
+        }
     }
-    None
+    untested.is_some().then(|| S3ProbeResult { failure: untested, ..S3ProbeResult::default() })
 }
 
 /// Lists the bucket, if the inventory has its keys and a server is reachable.
@@ -65,7 +78,13 @@ pub(crate) async fn list(
 
 /// Returns the newest snapshot in S3, for a run that would create an empty cluster.
 pub(crate) async fn find_earlier(context: &Context, inventory: &Inventory) -> Option<SnapshotView> {
-    let snapshots = list(inventory, &context.connector(inventory).ok()?).await?.snapshots;
+    let S3ProbeResult { snapshots, failure, .. } =
+        list(inventory, &context.connector(inventory).ok()?).await?;
+    if let Some(reason) = failure {
+        context.warning(&format!(
+            "warning: it is unknown whether S3 has snapshots of an earlier cluster: {reason}"
+        ));
+    }
     super::latest_in_s3(&snapshots)
         .or_else(|| snapshots.into_iter().max_by_key(|it| it.created_unix_s))
 }
@@ -161,6 +180,7 @@ pub(crate) struct Folder {
 
 /// Refuses the folder of another cluster, before `snapshot` is restored onto empty hosts.
 pub(crate) async fn before_restore(
+    context: &Context,
     inventory: &Inventory,
     settings: &SnapshotSettings,
     snapshot: &SnapshotView,
@@ -172,7 +192,11 @@ pub(crate) async fn before_restore(
         Some(config) => async { s3_probe::open(config)?.read_marker(OWNER).await }.await,
         None => Ok(None),
     };
-    if let Ok(Some(owner)) = &owner
+    // A bundle must be restorable while S3 is down. The snapshot's servers are then compared instead.
+    let owner = owner.map_err(|error| Failure::from(SnapshotError::S3(error)));
+    let owner =
+        context.or_warn(owner, &format!("it is unknown whether another cluster uses {url}"));
+    if let Some(Some(owner)) = &owner
         && *owner != inventory.cluster_name
     {
         let advice =
@@ -185,6 +209,6 @@ pub(crate) async fn before_restore(
         .into());
     }
     let is_from_there = snapshot.location.rsplit_once('/').is_some_and(|it| it.0 == url);
-    let prunes_original = is_k3s && (is_from_there || !matches!(owner, Ok(None)));
+    let prunes_original = is_k3s && (is_from_there || owner != Some(None));
     Ok(Some(Folder { url, prunes_original }))
 }

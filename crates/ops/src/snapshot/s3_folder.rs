@@ -39,8 +39,15 @@ impl S3Folder {
             return Ok(own);
         }
         let top = Bucket::open(&S3Config { folder: String::new(), ..self.config.clone() })?;
-        let is_ours = |owner: Option<String>| owner.is_none_or(|it| it == self.config.folder);
-        let has_snapshots = top.names().await.is_ok_and(|names| !names.is_empty());
-        Ok(if has_snapshots && top.read_marker(OWNER).await.is_ok_and(is_ours) { top } else { own })
+        let is_ours = async {
+            Ok(!top.names().await?.is_empty()
+                && top.read_marker(OWNER).await?.is_none_or(|owner| owner == self.config.folder))
+        };
+        match is_ours.await {
+            Ok(true) => Ok(top),
+            // These keys are confined to the folder, or can only upload.
+            Ok(false) | Err(S3Error::Denied { .. }) => Ok(own),
+            Err(error) => Err(error),
+        }
     }
 }

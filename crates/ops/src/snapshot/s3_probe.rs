@@ -64,8 +64,11 @@ impl S3Probe {
         let bucket = Bucket::open(&folder.config)?;
         let owner = match &self.owner {
             Some(cluster) => match bucket.read_marker(OWNER).await {
-                // Keys that can only upload cannot tell.
-                Err(S3Error::Denied { .. }) => None,
+                // Keys that can only upload are a choice.
+                Err(error @ S3Error::Denied { .. }) => {
+                    result.warnings.push(format!("it is unknown whether another cluster uses `snapshot.s3.folder`, and loses its snapshots to K3s's retention: {error}"));
+                    None
+                }
                 owner => Some((cluster, owner?)),
             },
             None => None,
@@ -79,7 +82,7 @@ impl S3Probe {
         }
         let name = format!("k3sup-rs-test-{}", crate::journal::new_run_id().0);
         bucket.write_marker(&name, &name).await?;
-        // Keys that can only upload are a choice, so these two are warnings.
+        // For the same reason, these two are warnings.
         if !bucket.read_marker(&name).await.is_ok_and(|it| it.as_ref() == Some(&name)) {
             result.warnings.push(
                 "S3 does not return what was written, so a restore needs other keys".to_owned(),

@@ -49,9 +49,16 @@ impl SnapshotBeforeChange<'_> {
             }
         }
         let (saved, _) = result?;
+        // The command itself reports the servers that cannot be reached.
+        stores.problems.clear();
         let listed = stores.list().await;
         let retention = |_: &str| CHANGE_SAFETY_RETENTION;
-        for old in expired(&inventory, &mut stores, &listed, CHANGE_SAFETY_BASE, retention).await {
+        let expired =
+            expired(&inventory, &mut stores, &listed, CHANGE_SAFETY_BASE, retention).await;
+        for Failure { message, .. } in &stores.problems {
+            self.context.warning(&format!("warning: older safety snapshots may stay: {message}"));
+        }
+        for old in expired {
             if let Err(error) = remove_one(&mut stores, &old).await {
                 self.context.warning(&format!("warning: cannot remove {}: {error}", old.view.name));
             }

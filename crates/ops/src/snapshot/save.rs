@@ -169,7 +169,16 @@ pub(super) async fn save_and_verify(
     base: &str,
 ) -> Result<(SnapshotView, Option<String>), SnapshotError> {
     let request = server.distribution.save_snapshot_request(&server.location, base);
-    let NewSnapshot { name, path, warning } = server.client.save_snapshot(request).await?;
+    let NewSnapshot { name, path, warning } = match server.client.save_snapshot(request).await {
+        Ok(saved) => saved,
+        // The node's own message takes an empty mount point for a server that has never run.
+        Err(_) if server.has_lost_its_data().await => {
+            return Err(SnapshotError::NoData {
+                data_dir: server.location.layout.data_dir.clone(),
+            });
+        }
+        Err(error) => return Err(error.into()),
+    };
     let path = path.unwrap_or_else(|| server.path(&name));
     let Some(view) = server.client.verify_snapshot(path).await? else {
         return Err(SnapshotError::MissingAfterSave { name });

@@ -302,6 +302,17 @@ impl SnapshotServer {
         }
     }
 
+    /// Returns whether a node is installed, and its data directory is known to lack the cluster's CA, which even a
+    /// server without a store has.
+    pub(super) async fn has_lost_its_data(&mut self) -> bool {
+        let layout = &self.location.layout;
+        matches!(self.client.exists(layout.unit_file.clone()).await, Ok(true))
+            && matches!(
+                self.client.exists(format!("{}/server/tls/server-ca.crt", layout.data_dir)).await,
+                Ok(false)
+            )
+    }
+
     /// Returns the path of the snapshot `name`.
     pub(super) fn path(&self, name: &str) -> String {
         format!("{}/{name}", self.dir)

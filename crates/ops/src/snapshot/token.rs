@@ -42,10 +42,12 @@ pub(super) async fn candidates(
     let local = LocalTokens::new(inventory, true)?.all()?;
     let connector = context.connector(inventory)?;
     let archives = inventory.servers().map(async |host| {
-        let mut server = ServerSession::open(inventory, &connector, host).await.ok()?;
-        Some(token::archived(&mut server.client, &server.location.layout.data_dir).await)
+        let mut server = ServerSession::open(inventory, &connector, host).await?;
+        token::archived(&mut server.client, &server.location.layout.data_dir).await
     });
-    let archived = futures::future::join_all(archives).await.into_iter().flatten().flatten();
+    let archives = futures::future::join_all(archives).await.into_iter();
+    let archived =
+        archives.filter_map(|tokens| context.or_warn(tokens, token::UNKNOWN_ARCHIVE)).flatten();
     Ok(survey
         .token()
         .cloned()

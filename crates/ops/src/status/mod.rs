@@ -22,7 +22,7 @@ pub async fn status(context: &Context) -> Result<ClusterView, Failure> {
     let connector = context.connector(&inventory)?;
     let (mut view, _) = read_view(context, &inventory, &connector).await?;
     distribution::select(inventory.distribution)
-        .add_snapshot_status(&inventory, &connector, &mut view)
+        .add_snapshot_status(context, &inventory, &connector, &mut view)
         .await;
     Ok(view)
 }
@@ -37,7 +37,7 @@ pub async fn overview(context: &Context) -> Result<Overview, Failure> {
     let members = view.clone();
     let builds = Box::pin(builds::read(&inventory, &connector, &members));
     let snapshots = distribution::select(inventory.distribution)
-        .add_snapshot_status(&inventory, &connector, &mut view);
+        .add_snapshot_status(context, &inventory, &connector, &mut view);
     let volumes = Box::pin(crate::volume::report::problems(&inventory, &connector));
     let (mut overview, builds, (), problems) = tokio::join!(overview, builds, snapshots, volumes);
     overview.builds = builds;
@@ -66,8 +66,14 @@ async fn read_view(
             .iter()
             .any(|it| it.host == host.name && matches!(it.cause, ErrorCause::Connection(_)))
     });
-    let read_warnings =
-        async |hosts| operation::records(context, hosts).await.unwrap_or_default().warnings;
+    let read_warnings = async |hosts| match operation::records(context, hosts).await {
+        Ok(records) => records.warnings,
+        // The error of the command says why no server answers.
+        Err(_) if active.is_none() => Vec::new(),
+        Err(failure) => {
+            vec![format!("it is unknown whether an operation is unfinished: {}", failure.message)]
+        }
+    };
     // Every server has the records, so those that may be unreachable are waited for only to confirm a
     // warning: one server may have missed the end of a command.
     let mut first = reachable.clone();

@@ -3,7 +3,10 @@
 
 use k3sup_rs_core::pki::Token;
 
-use crate::client::HostClient;
+use crate::client::{ClientResult, HostClient};
+
+/// The consequence of a failure of [`archived`].
+pub(crate) const UNKNOWN_ARCHIVE: &str = "the tokens of earlier restores are unknown";
 
 const PREFIX: &str = "restore-token-";
 
@@ -12,15 +15,21 @@ pub(crate) fn archive_path(hash: &str) -> String {
     format!("server/{PREFIX}{hash}")
 }
 
-/// Returns those of a server's archived tokens that can be read.
-pub(crate) async fn archived(client: &mut HostClient<'_>, data_dir: &str) -> Vec<Token> {
-    let directory = format!("{data_dir}/server");
-    let names = client.list_dir(directory.clone()).await.unwrap_or_default();
-    let mut tokens = Vec::new();
-    for name in names.iter().filter(|name| name.starts_with(PREFIX)) {
-        if let Ok(text) = client.read_text(format!("{directory}/{name}")).await {
-            tokens.extend(Token::parse(&text));
-        }
-    }
-    tokens
+/// Returns a server's archived tokens.
+pub(crate) async fn archived(
+    client: &mut HostClient<'_>,
+    data_dir: &str,
+) -> ClientResult<Vec<Token>> {
+    let paths = client
+        .list_dir(format!("{data_dir}/server"))
+        .await?
+        .into_iter()
+        .filter(|name| name.starts_with(PREFIX));
+    let files =
+        client.read_files(paths.map(|name| format!("{data_dir}/server/{name}")).collect()).await?;
+    Ok(files
+        .iter()
+        .flatten()
+        .flat_map(|text| Token::parse(&String::from_utf8_lossy(text)))
+        .collect())
 }

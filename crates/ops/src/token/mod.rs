@@ -6,7 +6,7 @@ mod store;
 
 use std::path::{Path, PathBuf};
 
-pub(crate) use archive::{archive_path, archived};
+pub(crate) use archive::{UNKNOWN_ARCHIVE, archive_path, archived};
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};

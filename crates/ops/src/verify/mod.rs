@@ -30,7 +30,6 @@ use virtual_ip::VirtualIpProbe;
 use crate::distribution::verify::Workload;
 use crate::operation::{Operation, OperationRequest, OperationSpec, records};
 use crate::playbook_run::{PlaybookRun, Purpose};
-use crate::server::ActiveServer;
 use crate::{Context, distribution, kubernetes, server};
 
 /// The time that a cluster without a leader gets to elect one.
@@ -140,7 +139,6 @@ async fn run_drill(
 }
 
 /// Refuses a cluster without a quorum, on which the clients would wait for their first write.
-/// Servers that do not respond at all are reported later.
 async fn require_quorum(
     context: &Context,
     inventory: &Inventory,
@@ -148,9 +146,7 @@ async fn require_quorum(
 ) -> Result<(), Failure> {
     let mut waiter = Waiter::new("the servers", ELECTION_TIMEOUT, POLL_INTERVAL);
     let message = loop {
-        let Ok(ActiveServer { view, .. }) = server::find_active(inventory, connector).await else {
-            return Ok(());
-        };
+        let view = server::current_view(context, inventory, connector).await?;
         let voters = view.members.iter().filter(|member| member.voter).count();
         let healthy = view.members.iter().filter(|member| member.voter && member.healthy).count();
         if voters == 0 || (view.leader_id.is_some() && healthy >= quorum::quorum(voters)) {

@@ -62,10 +62,11 @@ impl Placement {
         Ok(Self { volumes, nodes: objects(client, "nodes").await? })
     }
 
-    pub(crate) fn of_snapshot(contents: &Contents) -> Result<Self, String> {
-        let all = |kind| -> Result<Vec<Json>, String> {
+    pub(crate) fn of_snapshot(contents: &Contents) -> Result<Self, Failure> {
+        let all = |kind| -> Result<Vec<Json>, Failure> {
             let stored = contents.objects().iter().filter(|it| it.kind.is(kind));
-            stored.map(|it| Ok(contents.decode(it)?.json)).collect()
+            let undecodable = |reason| Failure::new(ExitCode::BadInput, reason);
+            stored.map(|object| Ok(contents.decode(object).map_err(undecodable)?.json)).collect()
         };
         Ok(Self {
             volumes: Volume::all(&all("PersistentVolume")?, &all("PersistentVolumeClaim")?),

@@ -7,6 +7,7 @@ use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::Builtin;
+use crate::Context;
 use crate::distribution::inspect::{Inspect, node_address};
 use crate::server::ServerSession;
 
@@ -27,6 +28,7 @@ impl Inspect for Builtin {
 
     async fn add_snapshot_status(
         &self,
+        _context: &Context,
         _inventory: &Inventory,
         _connector: &InventoryConnector,
         _view: &mut ClusterView,

@@ -14,7 +14,7 @@ use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::Builtin;
-use crate::client::HostClient;
+use crate::client::{ClientResult, HostClient};
 use crate::distribution::upgrade::{Upgrade, UpgradeTarget};
 use crate::upgrade::FollowUp;
 use crate::{Context, kubernetes};
@@ -53,9 +53,9 @@ impl Upgrade for Builtin {
         &self,
         client: &mut HostClient<'_>,
         layout: &Layout,
-    ) -> Option<String> {
-        let target = client.read_link(current_release_path(layout)).await.ok()?;
-        target.filter(|name| Version::parse(name).is_some())
+    ) -> ClientResult<Option<String>> {
+        let target = client.read_link(current_release_path(layout)).await?;
+        Ok(target.filter(|name| Version::parse(name).is_some()))
     }
 
     fn release_after_restore(

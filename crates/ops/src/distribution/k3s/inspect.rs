@@ -14,6 +14,8 @@ use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::K3s;
+use crate::Context;
+use crate::client::{ClientError, ErrorCause};
 use crate::distribution::inspect::{Inspect, node_address};
 use crate::server::ServerSession;
 
@@ -42,30 +44,38 @@ impl Inspect for K3s {
 
     async fn add_snapshot_status(
         &self,
+        context: &Context,
         inventory: &Inventory,
         connector: &InventoryConnector,
         view: &mut ClusterView,
     ) {
         if !view.members.is_empty() {
-            let queries =
-                inventory.servers().map(|host| newest_snapshots(inventory, connector, host));
+            let queries = inventory
+                .servers()
+                .map(|host| newest_snapshots(context, inventory, connector, host));
             view.snapshots = join_all(queries).await.into_iter().flatten().collect();
         }
     }
 }
 
-/// Returns the newest snapshots of a K3s server, or `None` if it has no etcd member or does not
-/// respond.
+/// Returns the newest snapshots of a K3s server, or `None` if it has no etcd member or cannot be
+/// reached, which the status reports anyway.
 async fn newest_snapshots(
+    context: &Context,
     inventory: &Inventory,
     connector: &InventoryConnector,
     host: &Host,
 ) -> Option<ServerSnapshotStatus> {
     let query = async {
-        let mut server = ServerSession::open(inventory, connector, host).await.ok()?;
-        let node = server.location.k3s.clone()?;
-        server.client.k3s_snapshot_status(node).await.ok()?
+        let mut server = ServerSession::open(inventory, connector, host).await?;
+        let Some(node) = server.location.k3s.clone() else { return Ok(None) };
+        server.client.k3s_snapshot_status(node).await
     };
-    let status = tokio::time::timeout(SNAPSHOTS_TIMEOUT, query).await.ok()??;
+    let late =
+        |_| Err(ClientError { host: host.name.clone(), cause: ErrorCause::NodeUnresponsive });
+    let status = match tokio::time::timeout(SNAPSHOTS_TIMEOUT, query).await.unwrap_or_else(late) {
+        Err(ClientError { cause: ErrorCause::Connection(_), .. }) => return None,
+        status => context.or_warn(status, "the snapshots of a server are unknown")??,
+    };
     Some(ServerSnapshotStatus { node: host.name.clone(), ..*status })
 }

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::{Inventory, has_extra};
 use k3sup_rs_ansible::template::{Engine, TemplateError, Var};
 use k3sup_rs_cluster::layout::Layout;
+use k3sup_rs_cluster::protocol::{CommandSpec, HostErrorKind};
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -16,11 +17,13 @@ use serde_json::Value as Json;
 
 use super::K3s;
 use crate::Context;
-use crate::client::HostClient;
+use crate::client::{ClientResult, HostClient};
 use crate::distribution::upgrade::{Upgrade, UpgradeTarget};
 use crate::membership::refused;
 use crate::preflight::{WarningSink, read_only_job};
 use crate::upgrade::FollowUp;
+
+const VERSION_TIMEOUT_MS: u64 = 60_000;
 
 /// The K3s release channels, other than the per-minor ones such as `v1.36`.
 const CHANNELS: [&str; 3] = ["stable", "latest", "testing"];
@@ -58,8 +61,14 @@ impl Upgrade for K3s {
         &self,
         client: &mut HostClient<'_>,
         layout: &Layout,
-    ) -> Option<String> {
-        super::restore::versions::installed_version(client, layout).await
+    ) -> ClientResult<Option<String>> {
+        let argv = vec![layout.binary.clone(), "--version".to_owned()];
+        let command =
+            CommandSpec { argv, timeout_ms: VERSION_TIMEOUT_MS, ..CommandSpec::default() };
+        match client.command_output(command).await {
+            Err(error) if error.kind() == Some(&HostErrorKind::NotFound) => Ok(None),
+            output => Ok(k3sup_rs_core::version::k3s_binary_version(&output?)),
+        }
     }
 
     fn release_after_restore(

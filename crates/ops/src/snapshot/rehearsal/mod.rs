@@ -71,7 +71,7 @@ pub struct Rehearsal {
     pub report: RehearsalReport,
     api_server: Option<ApiServer>,
     /// The snapshot's volumes, or the reason why they cannot be read.
-    volumes: Result<Placement, String>,
+    volumes: Result<Placement, Failure>,
     choice: BackupChoice,
     store: Server,
     _workspace: Workspace,
@@ -90,11 +90,8 @@ impl Rehearsal {
         context: &Context,
         request: &VolumeRehearsalRequest,
     ) -> Result<VolumeRehearsal, Failure> {
-        let volumes = self.volumes.as_ref().map_err(|reason| {
-            Failure::new(
-                ExitCode::BadInput,
-                format!("cannot read the snapshot's volumes: {reason}"),
-            )
+        let volumes = self.volumes.as_ref().map_err(|failure| {
+            crate::failures::prefixed("cannot read the snapshot's volumes", failure.clone())
         })?;
         Box::pin(volume::rehearsal::rehearse(context, volumes, &self.choice, request)).await
     }

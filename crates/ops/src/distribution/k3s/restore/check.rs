@@ -15,6 +15,7 @@ use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_runner::{RestartKind, require_files};
 
+use crate::Context;
 use crate::observer::Discard;
 use crate::preflight::read_only_job;
 use crate::restore::check::UNTOUCHED;
@@ -43,7 +44,7 @@ pub(super) async fn servers(
             .host(&server.name)
             .and_then(|host| NodeNetwork::known(&Engine::new(), &host.vars).node_ip);
         let mut server_problems = settings_problems(server, node_ip.as_deref());
-        server_problems.extend(file_problems(server).await?);
+        server_problems.extend(file_problems(job.context, server).await?);
         server_problems.extend(directory_problems(server).await?);
         problems.extend(
             server_problems.into_iter().map(|problem| format!("{}: {problem}", server.name)),
@@ -188,10 +189,13 @@ fn settings_problems(server: &RestoreServer, inventory_address: Option<&str>) ->
 }
 
 /// Returns the files that the service needs and could not use.
-async fn file_problems(server: &mut RestoreServer) -> Result<Vec<String>, Failure> {
+async fn file_problems(
+    context: &Context,
+    server: &mut RestoreServer,
+) -> Result<Vec<String>, Failure> {
     let Some(installed) = server.k3s_installation().cloned() else { return Ok(Vec::new()) };
     let mut problems = Vec::new();
-    if !installed.is_own && server.k3s_version().await.is_none() {
+    if !installed.is_own && server.release(context).await.is_none() {
         problems.push(format!("`{} --version` fails; reinstall the binary", installed.binary));
     }
     // K3s waits forever for a missing token file (`pkg/util/file.go`, `ReadFile`).

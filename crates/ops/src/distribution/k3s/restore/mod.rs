@@ -12,7 +12,7 @@ mod nodes;
 mod peer_url;
 mod reset;
 mod shell;
-pub(super) mod versions;
+mod versions;
 
 use async_trait::async_trait;
 use credentials::backup_directory;
@@ -133,7 +133,7 @@ impl RestoreState for K3s {
     ) {
         fence.past = old_members(servers, intent, states);
         if states.iter().any(|host| host.disk.is_some()) {
-            fence.k3s = servers.k3s_version().await;
+            fence.k3s = servers.newest_release().await;
         }
     }
 

@@ -5,20 +5,15 @@
 //! that each server keeps.
 
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_cluster::protocol::CommandSpec;
 use k3sup_rs_cluster::restore::RestoreServerState;
-use k3sup_rs_cluster::rolling::skew::{Version, takeover_refusal};
+use k3sup_rs_cluster::rolling::skew::takeover_refusal;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_k3s::{PinnedK3s, pinned_k3s};
 use serde_json::{Value as Json, json};
 
-use super::shell::COMMAND_MS;
-use crate::client::HostClient;
 use crate::restore::check::UNTOUCHED;
 use crate::restore::job::RestoreJob;
-use crate::restore::server::RestoreServer;
 use crate::restore::servers::RestoreServers;
 
 /// Returns the K3s version that the inventory specifies for the server `name`.
@@ -55,7 +50,7 @@ pub(super) async fn check_versions(
             PinnedK3s::Nothing => {
                 let has_data =
                     states.iter().any(|host| host.name == server.name && host.disk.is_some());
-                if has_data { server.k3s_version().await } else { None }
+                if has_data { server.release(job.context).await } else { None }
             }
         };
         let Some(version) = version else { continue };
@@ -96,7 +91,7 @@ pub(super) async fn check_rollback_versions(
             // The rollback of an unfinished restore puts the earlier binary back.
             _ if unfinished.is_some() => continue,
             _ => (
-                server.k3s_version().await,
+                server.release(job.context).await,
                 Remedy::run(&format!("upgrade --to {previous_version}"))
                     .to("switch to that version first")
                     .then_again(),
@@ -112,32 +107,4 @@ pub(super) async fn check_rollback_versions(
         }
     }
     Ok(())
-}
-
-impl RestoreServers<'_> {
-    /// Returns the newest K3s version on any server.
-    pub(super) async fn k3s_version(&mut self) -> Option<String> {
-        let mut versions = Vec::new();
-        for server in &mut self.connected {
-            versions.extend(server.k3s_version().await);
-        }
-        versions.into_iter().max_by_key(|version| Version::parse(version))
-    }
-}
-
-impl RestoreServer {
-    /// Returns the installed K3s version.
-    pub(super) async fn k3s_version(&mut self) -> Option<String> {
-        installed_version(&mut self.client, &self.location.layout).await
-    }
-}
-
-/// Returns the version of the K3s binary on the host of `client`.
-pub(crate) async fn installed_version(
-    client: &mut HostClient<'_>,
-    layout: &Layout,
-) -> Option<String> {
-    let argv = vec![layout.binary.clone(), "--version".to_owned()];
-    let spec = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };
-    k3sup_rs_core::version::k3s_binary_version(&client.command_output(spec).await.ok()?)
 }
