@@ -8,11 +8,12 @@ use std::sync::Arc;
 use k3sup_rs_ansible::config::Config;
 use k3sup_rs_ansible::inventory::{HostKeys, resolve_connection};
 use k3sup_rs_ansible::template::{Var, Vars};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::reach::LoginOptions;
 use k3sup_rs_runner::{PlayDefaults, SharedSearchPaths};
 
+use crate::failures::bad_input;
 use crate::inventory_source;
 
 /// The settings that give connection variables their defaults. Of a variable's aliases, this is the
@@ -149,7 +150,6 @@ impl AnsibleConfig {
     /// # Errors
     /// Fails if a value is invalid, or is unsupported and could change the outcome on hosts.
     pub fn check(&self) -> Result<Vec<String>, Failure> {
-        let bad_input = |message: String| Failure::new(ExitCode::BadInput, message);
         let warnings = self.plays.config.check().map_err(|errors| {
             bad_input(errors.join("\n")).hint(
                 "change or remove the setting, or name another file in ANSIBLE_CONFIG; see \

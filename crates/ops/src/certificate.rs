@@ -36,7 +36,7 @@ pub struct RotateCaRequest {
 
 /// The keys that a CA rotation replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RotationScope {
+pub(crate) enum RotationScope {
     /// All CAs.
     Cas,
     /// Also the key that signs the tokens of service accounts. Only the built-in node supports it.

@@ -9,13 +9,12 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
 use k3sup_rs_core::secret::Secret;
 
+use crate::failures::no_home;
 use crate::token::{self, TokenStore};
 
 /// Returns the state directory of the cluster `name`.
 pub fn directory(name: &str) -> Result<PathBuf, Failure> {
-    let base = etcetera::choose_base_strategy().map_err(|error| {
-        Failure::new(ExitCode::Error, format!("cannot determine the home directory: {error}"))
-    })?;
+    let base = etcetera::choose_base_strategy().map_err(no_home)?;
     Ok(base.config_dir().join("k3sup-rs/clusters").join(name))
 }
 
@@ -26,7 +25,7 @@ pub fn token_file(name: &str) -> Result<PathBuf, Failure> {
 
 /// Returns the inventory's token, else the stored one, or `None` if there is neither. Either may be
 /// outdated: [`token::current`] asks the servers.
-pub fn known_token(inventory: &Inventory) -> Result<Option<Secret>, Failure> {
+pub(crate) fn known_token(inventory: &Inventory) -> Result<Option<Secret>, Failure> {
     if inventory.token.is_some() {
         return Ok(inventory.token.clone());
     }
@@ -60,7 +59,7 @@ pub(crate) fn strip_ca_hash(name: &str) -> Result<(), Failure> {
 }
 
 /// Creates the cluster's state directory with mode 0700.
-pub fn private_directory(name: &str) -> Result<PathBuf, Failure> {
+pub(crate) fn private_directory(name: &str) -> Result<PathBuf, Failure> {
     let dir = directory(name)?;
     files::create_private_directory(&dir).map_err(|error| io_failure(&dir, &error))?;
     Ok(dir)

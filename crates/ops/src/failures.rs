@@ -1,6 +1,16 @@
-//! Builds failures from other failures without losing their hints.
+//! Builds common failures, and failures from others without losing their hints.
 
 use k3sup_rs_core::error::{ExitCode, Failure};
+
+/// Returns the failure for an invalid argument or setting.
+pub(crate) fn bad_input(message: impl Into<String>) -> Failure {
+    Failure::new(ExitCode::BadInput, message)
+}
+
+/// Returns the failure for a control node without a home directory.
+pub(crate) fn no_home(error: impl std::fmt::Display) -> Failure {
+    Failure::new(ExitCode::Error, format!("cannot determine the home directory: {error}"))
+}
 
 /// Returns `failure` with `prefix` and a colon before its message.
 pub(crate) fn prefixed(prefix: &str, failure: Failure) -> Failure {

@@ -1,6 +1,7 @@
 //! The forms of `-i` other than files and programs: a host list (`ops@web1,web2`), standard input
 //! (`-`), and the outputs of Terraform or OpenTofu. Each is converted to inventory text.
 
+use crate::failures::bad_input;
 use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::Path;
@@ -9,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use k3sup_rs_ansible::config::Config;
 use k3sup_rs_ansible::inventory::{Inventory, InventoryRequest, ValidationLevel};
 use k3sup_rs_ansible::template::LookupContext;
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::secret::is_secret_name;
 use k3sup_rs_core::vault::Vault;
@@ -76,7 +77,7 @@ pub fn failure(diagnostics: &[SourceDiagnostic]) -> Failure {
         [_] => text,
         _ => format!("{} findings\n{text}", text.lines().count()),
     };
-    Failure::new(ExitCode::BadInput, message)
+    bad_input(message)
 }
 
 /// Parses `HOST[:PORT]`. An IPv6 address with a port must be in brackets.
@@ -339,10 +340,6 @@ fn is_address(text: &str) -> bool {
             && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-.".contains(letter))
     };
     text.parse::<std::net::IpAddr>().is_ok() || is_name(text)
-}
-
-fn bad_input(reason: impl Into<String>) -> Failure {
-    Failure::new(ExitCode::BadInput, reason)
 }
 
 #[cfg(test)]

@@ -6,13 +6,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use etcetera::BaseStrategy;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::envelope::OperationRecord;
 use k3sup_rs_runner::history::{RunHistory, RunRecord, RunStatus};
 use k3sup_rs_runner::operator::owner;
 use k3sup_rs_runner::{Journal, JournalFooter, JournalHeader, history, step_journal};
 
 use crate::cluster_state::io_failure;
+use crate::failures::no_home;
 use crate::{Context, operation};
 
 /// Returns the current time in seconds since the Unix epoch.
@@ -159,9 +160,7 @@ pub fn read(run: &str) -> Result<Option<RunHistory>, Failure> {
 }
 
 fn directory() -> Result<PathBuf, Failure> {
-    let base = etcetera::choose_base_strategy().map_err(|error| {
-        Failure::new(ExitCode::Error, format!("cannot determine the home directory: {error}"))
-    })?;
+    let base = etcetera::choose_base_strategy().map_err(no_home)?;
     let state = base.state_dir().unwrap_or_else(|| base.data_dir());
     Ok(state.join("k3sup-rs/runs"))
 }

@@ -201,7 +201,7 @@ pub fn to_yaml(config: &Json) -> Result<String, Failure> {
 
 /// Stores the kubeconfig in the cluster's state directory, and returns its path. If the inventory
 /// names a kubeconfig file, also merges it into that file without switching the current context.
-pub async fn save_to_state_dir(
+pub(crate) async fn save_to_state_dir(
     inventory: &Inventory,
     connector: &InventoryConnector,
 ) -> Result<PathBuf, Failure> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::envelope::{ClusterRecords, Envelope, Supervisor, read_records, supervise};
 pub(crate) use k3sup_rs_runner::envelope::{Expectation, OperationSpec};
@@ -167,12 +168,13 @@ impl Operation<'_> {
     }
 
     /// Makes the session of `client` hold the lock too, so that its changes fail if the lock is
-    /// broken. `root` is the directory that acts as `/` on a lab host, and empty on any other.
+    /// broken. `facts` are those of its host.
     pub(crate) async fn share_lock(
         &self,
         client: &mut HostClient<'_>,
-        root: &str,
+        facts: &Facts,
     ) -> ClientResult<()> {
+        let root = facts.lab_root.as_deref().unwrap_or_default();
         let Envelope { id, spec, .. } = self.envelope;
         let steal = self.context.options.break_lock && !self.envelope.holds_lock(client.host());
         client.lock(root, id, spec.command, steal).await?;

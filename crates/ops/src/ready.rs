@@ -11,6 +11,7 @@ use k3sup_rs_kube::Client;
 use serde_json::{Map, Value as Json, json};
 
 use crate::api_access::{KubeconfigError, connect};
+use crate::failures::no_home;
 use crate::{Observer, cluster_state};
 
 /// The default service account, without which pods that specify no account cannot start.
@@ -34,9 +35,7 @@ pub struct ReadyRequest {
 pub async fn wait(observer: &dyn Observer, request: &ReadyRequest) -> Result<(), Failure> {
     let path = match &request.kubeconfig {
         Some(path) => path.clone(),
-        None => etcetera::home_dir().map(|home| home.join(".kube/config")).map_err(|error| {
-            Failure::new(ExitCode::Error, format!("cannot determine the home directory: {error}"))
-        })?,
+        None => etcetera::home_dir().map(|home| home.join(".kube/config")).map_err(no_home)?,
     };
     let text =
         std::fs::read_to_string(&path).map_err(|error| cluster_state::io_failure(&path, &error))?;

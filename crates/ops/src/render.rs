@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::{Engine, Var};
 use k3sup_rs_cluster::layout::{Distribution, Role};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::settings::configured_address;
@@ -13,6 +13,7 @@ use k3sup_rs_runner::reach::fleet;
 use k3sup_rs_runner::{LibraryFile, PreviewRequest, preview_with_warnings};
 use serde_json::json;
 
+use crate::failures::bad_input;
 use crate::playbook_run::Purpose;
 use crate::{Context, distribution, snapshot, token};
 
@@ -175,7 +176,7 @@ pub fn render(
 fn check_monitor_applies(inventory: &Inventory) -> Result<(), Failure> {
     if !distribution::describe(inventory.distribution).has_kubernetes {
         let message = "snapshot-monitor is for `distribution: k3s`";
-        return Err(Failure::new(ExitCode::BadInput, message).hint(
+        return Err(bad_input(message).hint(
             "built-in nodes report their snapshot status themselves: see `status` or /metrics",
         ));
     }
@@ -184,7 +185,6 @@ fn check_monitor_applies(inventory: &Inventory) -> Result<(), Failure> {
 
 /// Returns the requested host, or the only host that the file applies to.
 fn select_host<'a>(inventory: &'a Inventory, request: &RenderRequest) -> Result<&'a Host, Failure> {
-    let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
     let file_name = request.file.name();
     let candidates: Vec<&Host> =
         inventory.hosts.iter().filter(|host| request.file.is_for(host.role())).collect();
@@ -238,7 +238,7 @@ fn known_token(inventory: &Inventory, request: &RenderRequest) -> Result<Secret,
         return Ok(inventory.token.clone().unwrap_or_default());
     }
     let Some(full) = token::known(inventory)? else {
-        return Err(Failure::new(ExitCode::BadInput, "the cluster has no token yet").hint(
+        return Err(bad_input("the cluster has no token yet").hint(
             "`k3sup-rs up` generates one, or pass your own: -e @FILE with `token: …` in it",
         ));
     };
@@ -250,7 +250,7 @@ fn known_token(inventory: &Inventory, request: &RenderRequest) -> Result<Secret,
     if full.ca_hash.is_none() && needs_hash && request.file == HostFile::CloudInit {
         let message = "the token has no hash of the cluster's CA, which a node needs to verify the \
              cluster before joining";
-        return Err(Failure::new(ExitCode::BadInput, message).hint(
+        return Err(bad_input(message).hint(
             "run `k3sup-rs up` first, or pass the full token, which `k3sup-rs token show` \
                  prints",
         ));

@@ -18,6 +18,7 @@ use k3sup_rs_k3s::adopted::{AdoptedInventory, AdoptedNode};
 use k3sup_rs_runner::reach::LoginOptions;
 use serde_json::{Map, Value as Json};
 
+use crate::failures::bad_input;
 use crate::inventory_source::address_and_port;
 use crate::token::{self, LocalTokens};
 use crate::{Context, cluster_state, operation};
@@ -126,10 +127,6 @@ impl AdoptRequest {
             derived_name.filter(|name| !["", "inventory", "hosts"].contains(&name.as_str()));
         self.name.clone().or(derived_name).unwrap_or_else(|| "default".to_owned())
     }
-}
-
-fn bad_input(reason: impl Into<String>) -> Failure {
-    Failure::new(ExitCode::BadInput, reason)
 }
 
 /// A running cluster, for commands that work without an inventory file.

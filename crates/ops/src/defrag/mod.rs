@@ -1,7 +1,4 @@
 //! Frees the store's unused space and clears its NOSPACE alarm.
-//!
-//! The cluster's lock is taken on each server. On a lab host (a host simulated on the control node)
-//! it lies under `lab_root`, the directory that acts as `/`.
 
 mod checks;
 mod members;
@@ -159,8 +156,7 @@ impl<'a> Defrag<'a> {
         journal: &mut StepJournal,
     ) -> Result<(), Failure> {
         for Member { server, .. } in &mut self.members {
-            let root = server.facts.lab_root.as_deref().unwrap_or_default();
-            operation.share_lock(&mut server.client, root).await?;
+            operation.share_lock(&mut server.client, &server.facts).await?;
         }
         self.compact(journal).await?;
         self.defragment(journal).await?;

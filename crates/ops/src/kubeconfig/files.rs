@@ -13,6 +13,7 @@ use k3sup_rs_k3s::kubeconfig::{foreign_context, merge, parse, split_among};
 use serde_json::Value as Json;
 
 use super::to_yaml;
+use crate::failures::no_home;
 use crate::journal;
 
 const OTHER_USERS: u32 = 0o007;
@@ -26,9 +27,7 @@ pub(super) fn kubectl_files() -> Result<Vec<PathBuf>, Failure> {
     if !paths.is_empty() {
         return Ok(paths);
     }
-    etcetera::home_dir().map(|home| vec![home.join(".kube/config")]).map_err(|error| {
-        Failure::new(ExitCode::Error, format!("cannot determine the home directory: {error}"))
-    })
+    etcetera::home_dir().map(|home| vec![home.join(".kube/config")]).map_err(no_home)
 }
 
 /// Merges `config` into the file at `path`, and saves a backup of the previous contents next to it.

@@ -7,11 +7,12 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::logs::{SHARED_CODE, containerd_log, node_writer};
 use k3sup_rs_cluster::protocol::{Facts, LogQuery, LogSource, LogWriter};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::LogsRequest;
 use crate::Context;
+use crate::failures::bad_input;
 
 /// Returns the hosts to read, after checking that the pattern and each component select something.
 pub(super) fn select_hosts<'a>(
@@ -19,7 +20,6 @@ pub(super) fn select_hosts<'a>(
     inventory: &'a Inventory,
     request: &LogsRequest,
 ) -> Result<Vec<&'a Host>, Failure> {
-    let bad_input = |message: String| Failure::new(ExitCode::BadInput, message);
     let pattern = &request.pattern;
     let names = inventory.select(pattern).map_err(|error| bad_input(error.to_string()))?;
     let mut hosts: Vec<&Host> = names.iter().filter_map(|name| inventory.host(name)).collect();

@@ -168,7 +168,7 @@ async fn find_replacement(
         }
         // A host that runs a healthy node needs no preflight checks.
         if !context.options.check && !node.impact.healthy {
-            let connector = starting_connector(context, inventory)?;
+            let connector = context.starting_connector(inventory, Arc::new(|_, _| {}))?;
             run_preflight(context, request, inventory, &connector, &request.node).await?;
         }
         return Ok((Replacement::SameHost, inventory.clone()));
@@ -212,7 +212,7 @@ async fn find_replacement(
     if context.options.check {
         return Ok((replacement, target));
     }
-    let connector = starting_connector(context, &target)?;
+    let connector = context.starting_connector(&target, Arc::new(|_, _| {}))?;
     let host =
         target.host(name).ok_or_else(|| bad_input(format!("the inventory has no host {name}")))?;
     server::session(&connector, host).await.map_err(|failure| {
@@ -221,17 +221,6 @@ async fn find_replacement(
     })?;
     run_preflight(context, request, &target, &connector, name).await?;
     Ok((replacement, target))
-}
-
-/// Returns a connector that also starts lab hosts (hosts simulated on the control node), since the
-/// one that joins may not run yet.
-fn starting_connector(
-    context: &Context,
-    inventory: &Inventory,
-) -> Result<InventoryConnector, Failure> {
-    let connector =
-        InventoryConnector::new(inventory, &context.login()?, true, Arc::new(|_, _| {}));
-    Ok(connector.with_binaries(context.options.bin_dir.as_deref()))
 }
 
 async fn run_preflight(

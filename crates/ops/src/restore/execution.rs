@@ -70,8 +70,7 @@ impl Execution<'_> {
     ) -> Result<(), Failure> {
         let job = self.job;
         for server in &mut servers.connected {
-            let root = server.lab_root();
-            job.operation.share_lock(&mut server.client, &root).await?;
+            job.operation.share_lock(&mut server.client, &server.facts).await?;
         }
         let is_new = !states.iter().any(|host| host.fence.is_some());
         if is_new {

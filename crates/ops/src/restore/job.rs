@@ -190,7 +190,8 @@ impl RestoreJob<'_> {
             let hash = current.as_ref().map(|token| short_hash(&token.password));
             match snapshot {
                 Some(snapshot) => {
-                    let bundled = snapshot.bundled_token.as_ref();
+                    let bundled =
+                        snapshot.local.as_ref().and_then(|file| file.bundled_token.as_ref());
                     let token =
                         token::for_snapshot(self, servers, &snapshot.view, bundled, current);
                     (Some(token.await?), hash)

@@ -8,7 +8,7 @@ use k3sup_rs_core::error::Failure;
 
 use super::job::RestoreJob;
 use super::source::SelectedSnapshot;
-use crate::snapshot::reader::{SnapshotFile, SnapshotReader};
+use crate::snapshot::reader::SnapshotReader;
 use crate::snapshot::stores::place_of;
 use crate::snapshot::{SnapshotAccess, StoredSnapshot};
 
@@ -80,12 +80,12 @@ pub(super) async fn open<'a>(
 ) -> Result<(SnapshotReader<'a>, Contents), Failure> {
     let mut reader = SnapshotReader::new(job.context, &SnapshotAccess::default(), &[])?
         .with_inventory(&job.inventory);
-    let view = snapshot.view.clone();
+    let stored = StoredSnapshot { place: place_of(server), view: snapshot.view.clone() };
     let file = match &snapshot.local {
-        Some(path) => SnapshotFile::local(path.clone(), view, snapshot.bundled_token.clone()),
-        None => reader.download(&StoredSnapshot { place: place_of(server), view }).await?,
+        Some(file) => file,
+        None => &reader.download(&stored).await?,
     };
-    let contents = reader.open(&file)?.contents;
+    let contents = reader.open(file)?.contents;
     Ok((reader, contents))
 }
 

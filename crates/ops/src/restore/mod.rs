@@ -241,7 +241,5 @@ async fn resume_if_same_snapshot(
         let message = format!("cannot start a new restore: operation {} is unfinished", intent.id);
         return Err(Refusal::new(message, finish_remedy(&states)).into());
     }
-    let intent = job.without_left_out(intent);
-    let notes = [format!("resuming operation {}", intent.id)];
-    job.confirm_and_execute(servers, &states, &intent, None, &notes, "Continue?").await
+    continue_unfinished(job, servers, intent).await
 }

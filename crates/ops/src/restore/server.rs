@@ -69,15 +69,10 @@ impl RestoreServer {
         })
     }
 
-    /// Returns the directory that acts as `/` on a lab host (a simulated host on the control node),
-    /// and an empty path on any other.
-    pub(super) fn lab_root(&self) -> String {
-        self.facts.lab_root.clone().unwrap_or_default()
-    }
-
     /// Returns the directory of the snapshot metadata.
     pub(crate) fn snapshot_metadata_dir(&self) -> String {
-        self.distribution.snapshot_metadata_dir(&self.location, &self.lab_root())
+        let root = self.facts.lab_root.as_deref().unwrap_or_default();
+        self.distribution.snapshot_metadata_dir(&self.location, root)
     }
 
     pub(crate) fn data_path(&self, relative_path: &str) -> String {

@@ -153,7 +153,7 @@ impl<'a> RestoreServers<'a> {
         let dir = job.snapshot_dir(server);
         let path = format!("{dir}/{}", snapshot.view.name);
         let content = FileContent::Local {
-            path: local.to_string_lossy().into_owned(),
+            path: local.path.to_string_lossy().into_owned(),
             sha256: snapshot.view.sha256.clone().unwrap_or_default(),
             size: snapshot.view.bytes,
         };

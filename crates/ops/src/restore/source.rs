@@ -1,14 +1,12 @@
 //! Selects the snapshot to restore: a file on the control node, an S3 object, a name on a server,
 //! or the newest one.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use futures::future::OptionFuture;
-use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name, is_safety_snapshot};
+use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety_snapshot};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
 use k3sup_rs_node::node::snapshots::s3::Bucket;
 
 use super::RestoreRequest;
@@ -16,15 +14,14 @@ use super::check::UNTOUCHED;
 use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
-use crate::scratch::Scratch;
-use crate::snapshot::KeySource;
+use crate::snapshot::file::SnapshotFile;
 use crate::snapshot::lineage::Lineage;
 use crate::snapshot::reader::describe_time;
 use crate::snapshot::s3_folder::S3Folder;
 use crate::snapshot::selection::{Candidate, describe_request, is_match, require_latest, select};
 use crate::snapshot::stores::parse_s3_path;
-use crate::units;
 use crate::volume::placement::Placement;
+use crate::{failures, units};
 
 /// A snapshot that was read and verified in full.
 pub(super) struct SelectedSnapshot {
@@ -34,14 +31,10 @@ pub(super) struct SelectedSnapshot {
     pub(super) view: SnapshotView,
     /// The path on the server that is restored first.
     pub(super) path: String,
-    /// The path on the control node.
-    pub(super) local: Option<PathBuf>,
-    /// The token that came with it in a bundle.
-    pub(super) bundled_token: Option<Secret>,
+    /// The copy on the control node, if it comes from there or from S3.
+    pub(super) local: Option<SnapshotFile>,
     /// Its volumes, once they have been read.
     pub(super) volumes: Placement,
-    /// The temporary directory of a downloaded snapshot, which is deleted on drop.
-    _scratch: Option<Scratch>,
 }
 
 impl SelectedSnapshot {
@@ -90,8 +83,15 @@ pub(super) async fn choose(
     if job.inventory.servers().all(|host| host.name != first) || job.is_left_out(&first) {
         return Err(bad_input(format!("{first} is not a server that takes part in the restore")));
     }
+    let from_file = |file: Result<SnapshotFile, Failure>| {
+        let file = file.map_err(|failure| failure.hint(UNTOUCHED))?;
+        file.check_name()
+            .map_err(|failure| failures::prefixed(requested_name, failure).hint(UNTOUCHED))?;
+        let snapshot = validated(job, requested_name, file.view.clone())?;
+        Ok((SelectedSnapshot { local: Some(file), ..snapshot }, first))
+    };
     if Path::new(requested_name).is_file() {
-        return open_local_file(job, requested_name, key).map(|snapshot| (snapshot, first));
+        return from_file(SnapshotFile::open(job.context, requested_name, key));
     }
     if key.is_given() {
         return Err(bad_input(format!(
@@ -101,9 +101,7 @@ pub(super) async fn choose(
     }
     if let Some(path) = requested_name.strip_prefix("s3://") {
         let (bucket, name) = parse_s3_path(&job.snapshots, path)?;
-        return download_from_s3(job, requested_name, &bucket, name)
-            .await
-            .map(|snapshot| (snapshot, first));
+        return from_file(SnapshotFile::from_s3(&bucket, name).await);
     }
     let folder = S3Folder::of(&job.snapshots, servers.connected.iter().map(|it| &it.facts));
     let bucket = OptionFuture::from(folder.as_ref().map(S3Folder::open)).await.transpose();
@@ -113,117 +111,33 @@ pub(super) async fn choose(
     {
         SnapshotLocation::InS3(name) => {
             let bucket = bucket.ok_or_else(|| bad_input("S3 is not configured"))?;
-            download_from_s3(job, requested_name, &bucket, &name)
-                .await
-                .map(|snapshot| (snapshot, first))
+            from_file(SnapshotFile::from_s3(&bucket, &name).await)
         }
         SnapshotLocation::OnServer(server, path) => {
             let Some(view) = servers.get(&server)?.client.verify_snapshot(path.clone()).await?
             else {
                 return Err(bad_input(format!("{server}: {path} no longer exists")));
             };
-            let requested = requested_name.clone();
-            let snapshot = SelectedSnapshot {
-                requested,
-                view,
-                path,
-                local: None,
-                bundled_token: None,
-                volumes: Placement::default(),
-                _scratch: None,
-            };
-            validate_snapshot(job, snapshot).map(|snapshot| (snapshot, server))
+            Ok((SelectedSnapshot { path, ..validated(job, requested_name, view)? }, server))
         }
     }
 }
 
-/// Reads a snapshot or a bundle on the control node.
-fn open_local_file(
+/// Rejects a snapshot that is damaged or in an unsupported format. The caller adds its location.
+fn validated(
     job: &RestoreJob<'_>,
-    requested_name: &str,
-    key: &KeySource,
+    requested: &str,
+    view: SnapshotView,
 ) -> Result<SelectedSnapshot, Failure> {
-    let file = std::fs::canonicalize(requested_name).unwrap_or_else(|_| requested_name.into());
-    let scratch = Scratch::create()?;
-    let opened = key.open(job.context, &file, scratch.path());
-    let (path, manifest) = opened.map_err(|failure| failure.hint(UNTOUCHED))?;
-    let mut snapshot = read_local_snapshot(job, requested_name, path, scratch)?;
-    match manifest {
-        Some(manifest) => {
-            let name = manifest.snapshot.name;
-            check_file_name(&name).map_err(|reason| {
-                bad_input(format!("{requested_name}: the snapshot name `{name}` {reason}"))
-            })?;
-            snapshot.view.name = name;
-            snapshot.view.created_unix_s = manifest.snapshot.created_unix_s;
-            snapshot.bundled_token = manifest.token.map(|token| token.0);
-        }
-        None if key.is_given() => {
-            job.context.warning(&format!(
-                "warning: {requested_name} is not encrypted, so no passphrase or identity is needed"
-            ));
-        }
-        None => {}
-    }
-    Ok(snapshot)
-}
-
-/// Downloads a snapshot from S3 to a temporary directory that lasts until the restore ends.
-async fn download_from_s3(
-    job: &RestoreJob<'_>,
-    requested_name: &str,
-    bucket: &Bucket,
-    name: &str,
-) -> Result<SelectedSnapshot, Failure> {
-    let scratch = Scratch::create()?;
-    check_file_name(name)
-        .map_err(|reason| bad_input(format!("the snapshot name `{name}` {reason}")))?;
-    let local_path = scratch.path().join(name);
-    bucket.download(name, &local_path).await.map_err(|error| bad_input(chain(&error)))?;
-    read_local_snapshot(job, requested_name, local_path, scratch)
-}
-
-/// Reads and verifies a snapshot file on the control node.
-fn read_local_snapshot(
-    job: &RestoreJob<'_>,
-    requested_name: &str,
-    file: PathBuf,
-    scratch: Scratch,
-) -> Result<SelectedSnapshot, Failure> {
-    let view =
-        inspect_copy(&file).map_err(|error| bad_input(format!("{requested_name}: {error}")))?;
-    let requested = requested_name.to_owned();
-    let path = String::new();
-    validate_snapshot(
-        job,
-        SelectedSnapshot {
-            requested,
-            view,
-            path,
-            local: Some(file),
-            bundled_token: None,
-            volumes: Placement::default(),
-            _scratch: Some(scratch),
-        },
-    )
-}
-
-/// Rejects a snapshot that is damaged or in an unsupported format.
-fn validate_snapshot(
-    job: &RestoreJob<'_>,
-    snapshot: SelectedSnapshot,
-) -> Result<SelectedSnapshot, Failure> {
-    let name = &snapshot.view.name;
-    if let Some(problem) = &snapshot.view.problem {
-        let message = format!("snapshot {name} cannot be used: {problem}");
+    if let Some(problem) = &view.problem {
+        let message = format!("snapshot {} cannot be used: {problem}", view.name);
         return Err(Failure::new(ExitCode::BadInput, message)
             .hint(list_snapshots())
             .hint(UNTOUCHED));
     }
-    job.distribution
-        .check_snapshot_format(&snapshot.view)
-        .map_err(|failure| failure.hint(UNTOUCHED))?;
-    Ok(snapshot)
+    job.distribution.check_snapshot_format(&view).map_err(|failure| failure.hint(UNTOUCHED))?;
+    let (requested, volumes) = (requested.to_owned(), Placement::default());
+    Ok(SelectedSnapshot { requested, view, path: String::new(), local: None, volumes })
 }
 
 /// The location of a snapshot.

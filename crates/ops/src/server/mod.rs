@@ -19,13 +19,6 @@ use crate::context::Context;
 use crate::failures;
 use crate::status::outage;
 
-/// Returns the cluster as its servers see it.
-pub async fn cluster_view(context: &Context) -> Result<ClusterView, Failure> {
-    let inventory = context.inventory()?;
-    let connector = context.connector(&inventory)?;
-    current_view(context, &inventory, &connector).await
-}
-
 /// Returns the view of an active server. The error says why there is none, and how to start the cluster.
 pub(crate) async fn current_view(
     context: &Context,
@@ -39,22 +32,22 @@ pub(crate) async fn current_view(
 }
 
 /// A server whose node responds.
-pub struct ActiveServer<'a> {
+pub(crate) struct ActiveServer<'a> {
     /// The server.
-    pub host: &'a Host,
+    pub(crate) host: &'a Host,
     /// The cluster as its node sees it.
-    pub view: ClusterView,
+    pub(crate) view: ClusterView,
     /// Paths and names of its node.
-    pub layout: Layout,
+    pub(crate) layout: Layout,
     /// Address and port of its supervisor.
-    pub supervisor: String,
+    pub(crate) supervisor: String,
     /// The open session on the server.
-    pub session: Box<dyn Session>,
+    pub(crate) session: Box<dyn Session>,
 }
 
 /// Returns the first server whose node responds. Prefers a server that sees a leader, and among
 /// those one that is not the only member of its store.
-pub async fn find_active<'a>(
+pub(crate) async fn find_active<'a>(
     inventory: &'a Inventory,
     connector: &InventoryConnector,
 ) -> Result<ActiveServer<'a>, Failure> {

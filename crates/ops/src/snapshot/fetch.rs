@@ -18,7 +18,7 @@ use k3sup_rs_node::node::wire::WireSecret;
 use super::error::SnapshotError;
 use super::selection::{describe_request, newest, select};
 use super::stores::{S3, SnapshotStores, StoredSnapshot};
-use super::{KeySource, settings, token};
+use super::{KeySource, token};
 use crate::context::Context;
 use crate::kubeconfig::connection_address;
 use crate::scratch::Scratch;
@@ -49,10 +49,9 @@ pub async fn fetch(context: &Context, request: &FetchRequest) -> Result<StoredSn
         return Err(Failure::new(ExitCode::BadInput, message));
     }
     let inventory = context.inventory()?;
-    let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
     // Prompt for the passphrase before any slow work starts.
     let key = request.key.as_ref().map(|key| key.read(context, true)).transpose()?;
-    let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
+    let mut stores = SnapshotStores::open(context, &inventory).await?;
     let snapshots = stores.candidates(&request.name).await;
     let selected =
         select_snapshot(&snapshots, &request.name, request.from.as_deref(), &stores.problems)?;
@@ -89,8 +88,7 @@ async fn download_to_file(
         )
     })?;
     let local_path = scratch.path().join(name);
-    download(stores, selected, &local_path).await?;
-    let view = verify_download(&local_path, selected)?;
+    let view = download(stores, selected, &local_path).await?;
     match key {
         None => {
             // The file may have been created during the download.
@@ -142,16 +140,16 @@ pub(crate) fn latest_in_s3(snapshots: &[SnapshotView]) -> Option<SnapshotView> {
     newest("latest", stored.iter()).map(|it| it.view.clone())
 }
 
-/// Downloads `selected` to the new file `local_path`.
+/// Downloads `selected` to the new file `local_path`, and verifies it.
 pub(super) async fn download(
     stores: &mut SnapshotStores,
     selected: &StoredSnapshot,
     local_path: &Path,
-) -> Result<(), Failure> {
-    copy_to_file(stores, selected, local_path).await.map_err(|error| {
-        let summary = format!("cannot fetch {} from {}", selected.view.name, selected.place);
-        failures::prefixed(&summary, error.into())
-    })
+) -> Result<SnapshotView, Failure> {
+    let summary = format!("cannot fetch {} from {}", selected.view.name, selected.place);
+    let copied = copy_to_file(stores, selected, local_path).await;
+    copied.map_err(|error| failures::prefixed(&summary, error.into()))?;
+    verify_download(local_path, selected)
 }
 
 async fn copy_to_file(
@@ -176,10 +174,7 @@ async fn copy_to_file(
 }
 
 /// Reads the downloaded file in full and verifies it.
-pub(super) fn verify_download(
-    local_path: &Path,
-    selected: &StoredSnapshot,
-) -> Result<SnapshotView, Failure> {
+fn verify_download(local_path: &Path, selected: &StoredSnapshot) -> Result<SnapshotView, Failure> {
     let mut view =
         inspect_copy(local_path).map_err(|error| cluster_state::io_failure(local_path, &error))?;
     let StoredSnapshot { place, view: SnapshotView { name, sha256, .. } } = selected;

@@ -12,7 +12,8 @@ use k3sup_rs_node::node::kubernetes::ClusterKeys;
 use k3sup_rs_node::node::secrets;
 use k3sup_rs_store::store::state::State;
 
-use super::reader::{SnapshotAccess, SnapshotFile, SnapshotReader};
+use super::file::SnapshotFile;
+use super::reader::{SnapshotAccess, SnapshotReader};
 use super::token::{candidates, opens};
 use crate::token::{self, LocalTokens};
 

@@ -4,14 +4,15 @@
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_node::node::snapshots::inspect::{inspect, inspect_copy};
+use k3sup_rs_node::node::snapshots::inspect::inspect;
 
+use super::KeySource;
 use super::error::SnapshotError;
 use super::fetch::select_snapshot;
-use super::reader::{LOCAL_FILE, is_file_or_url};
+use super::file::SnapshotFile;
+use super::reader::is_file_or_url;
 use super::stores::{S3, SnapshotStores, StoredSnapshot};
 use super::token::{WRONG_BUNDLED_TOKEN, bundle_opens, candidates, opens};
-use super::{KeySource, settings};
 use crate::context::Context;
 use crate::failures;
 use crate::scratch::Scratch;
@@ -67,8 +68,7 @@ pub enum VerifySelection {
 /// Lists the snapshots on all servers and in S3, oldest first.
 pub async fn list(context: &Context) -> Result<SnapshotList, Failure> {
     let inventory = context.inventory()?;
-    let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
-    let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
+    let mut stores = SnapshotStores::open(context, &inventory).await?;
     let snapshots = stores.list().await;
     Ok(SnapshotList { snapshots, problems: failures::messages(&stores.problems) })
 }
@@ -108,25 +108,15 @@ fn verify_file(
     name: String,
     key: &KeySource,
 ) -> Result<StoredSnapshot, Failure> {
-    let unreadable = |error| Failure::new(ExitCode::BadInput, format!("{name}: {error}"));
-    let file = std::fs::canonicalize(&name).map_err(unreadable)?;
-    let scratch = Scratch::create()?;
-    let (path, manifest) = key.open(context, &file, scratch.path())?;
-    let mut view = inspect_copy(&path).map_err(unreadable)?;
-    if let Some(manifest) = manifest {
-        view.created_unix_s = manifest.snapshot.created_unix_s;
-        if !bundle_opens(&view, manifest.token.map(|token| token.0).as_ref()) {
-            view.problem.get_or_insert_with(|| WRONG_BUNDLED_TOKEN.to_owned());
-            view.verified_unix_s = None;
-        }
-    } else if key.is_given() {
-        context.warning(&format!(
-            "warning: {name} is not encrypted, so no passphrase or identity is needed"
-        ));
+    let file = SnapshotFile::open(context, &name, key)?;
+    let path = std::fs::canonicalize(&name).unwrap_or_else(|_| name.clone().into());
+    let location = format!("file://{}", path.display());
+    let mut view = SnapshotView { name, location, ..file.view.clone() };
+    if file.has_wrong_token() {
+        view.problem.get_or_insert_with(|| WRONG_BUNDLED_TOKEN.to_owned());
+        view.verified_unix_s = None;
     }
-    view.location = format!("file://{}", file.display());
-    view.name = name;
-    Ok(StoredSnapshot { place: LOCAL_FILE.to_owned(), view })
+    Ok(StoredSnapshot { place: file.place, view })
 }
 
 /// Warns of the snapshots that no token on the control node or on the servers opens.
@@ -159,8 +149,7 @@ async fn verify_stored(
     selection: &VerifySelection,
 ) -> Result<SnapshotList, Failure> {
     let inventory = context.inventory()?;
-    let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
-    let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
+    let mut stores = SnapshotStores::open(context, &inventory).await?;
     let mut snapshots_listed = stores.list().await;
     match selection {
         VerifySelection::All => {}

@@ -6,6 +6,7 @@ mod contents;
 mod error;
 mod event;
 mod fetch;
+pub(crate) mod file;
 mod keys;
 pub(crate) mod lineage;
 mod list;

@@ -12,7 +12,7 @@ use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
 
 use super::stores::{SnapshotServer, SnapshotStores, create_parent_directory};
 use super::token::{WRONG_BUNDLED_TOKEN, bundle_opens};
-use super::{KeySource, SnapshotEvent, settings};
+use super::{KeySource, SnapshotEvent};
 use crate::client::put_private_file;
 use crate::context::Context;
 use crate::operation::{OperationRequest, OperationSpec};
@@ -62,7 +62,6 @@ impl PushOutcome {
 /// Uploads a snapshot and verifies it before and after. Keeps a bundle's token for a restore.
 pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcome, Failure> {
     let inventory = context.inventory()?;
-    let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
     let scratch = Scratch::create()?;
     let (path, manifest) = request.key.open(context, &request.file, scratch.path())?;
     let mut view = inspect_copy(&path).map_err(|error| cluster_state::io_failure(&path, &error))?;
@@ -78,7 +77,7 @@ pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcom
     if view.created_unix_s == 0 {
         view.created_unix_s = SnapshotName::parse(&name).map_or(0, |name| name.unix_s);
     }
-    let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
+    let mut stores = SnapshotStores::open(context, &inventory).await?;
     let target = match &request.to {
         Some(server_name) => stores.servers.iter().find(|server| server.name == *server_name),
         None => stores.servers.first(),

@@ -4,34 +4,29 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_backup::{Contents, Pair};
-use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name};
-use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
-use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::database::HashCheck;
 use k3sup_rs_node::node::snapshots::api::rfc3339;
-use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
 use k3sup_rs_node::node::snapshots::load::load;
 use k3sup_rs_store::store::types::{KeyRange, RangeQuery};
 use serde::Serialize;
 
+use super::file::SnapshotFile;
 use super::keys::{Bootstrap, GivenKeys, SnapshotKeys};
-use super::stores::{S3, SnapshotStores, StoredSnapshot, parse_s3_path};
-use super::token::{WRONG_BUNDLED_TOKEN, bundle_opens};
+use super::stores::{SnapshotStores, StoredSnapshot, parse_s3_path};
+use super::token::WRONG_BUNDLED_TOKEN;
 use super::{KeySource, fetch, settings};
 use crate::context::Context;
+use crate::failures::bad_input;
 use crate::inventory_source::{self, DEFAULT_INVENTORY};
-use crate::scratch::Scratch;
-
-/// The place of a snapshot on the control node.
-pub(super) const LOCAL_FILE: &str = "file";
 
 /// The options for finding and decrypting a snapshot.
 #[derive(Clone, Debug)]
 pub struct SnapshotAccess {
     /// The key that decrypts a bundle.
     pub key: KeySource,
-    /// Takes a named snapshot only from this server, or from [`S3`].
+    /// Takes a named snapshot only from this server, or from [`S3`](super::S3).
     pub from: Option<String>,
     /// A file with the cluster's token. By default, the bundle's and the inventory's are tried.
     pub token_file: Option<PathBuf>,
@@ -50,7 +45,7 @@ impl Default for SnapshotAccess {
 pub struct SnapshotOrigin {
     /// Its name.
     pub name: String,
-    /// The name of the server that it came from, [`S3`], or `file`.
+    /// The name of the server that it came from, [`S3`](super::S3), or `file`.
     #[serde(rename = "where")]
     pub place: String,
     /// Its revision.
@@ -78,23 +73,6 @@ pub(crate) fn describe_time(created_unix_s: u64) -> String {
     }
 }
 
-/// A verified snapshot on the control node.
-pub(crate) struct SnapshotFile {
-    pub(crate) path: PathBuf,
-    pub(crate) view: SnapshotView,
-    place: String,
-    pub(super) bundled_token: Option<Secret>,
-    /// The directory of a downloaded or decrypted file, which is deleted on drop.
-    _scratch: Option<Scratch>,
-}
-
-impl SnapshotFile {
-    /// Refers to a file that the caller has verified.
-    pub(crate) fn local(path: PathBuf, view: SnapshotView, bundled_token: Option<Secret>) -> Self {
-        Self { path, view, place: LOCAL_FILE.to_owned(), bundled_token, _scratch: None }
-    }
-}
-
 /// The contents of a snapshot.
 pub(crate) struct OpenSnapshot {
     pub(crate) origin: SnapshotOrigin,
@@ -116,10 +94,6 @@ pub(crate) struct SnapshotReader<'a> {
 /// Returns whether `name` refers to a single file, and not to a snapshot of the inventory's cluster.
 pub(crate) fn is_file_or_url(name: &str) -> bool {
     name.contains('/') || Path::new(name).is_file()
-}
-
-fn bad_input(message: impl Into<String>) -> Failure {
-    Failure::new(ExitCode::BadInput, message)
 }
 
 impl<'a> SnapshotReader<'a> {
@@ -181,10 +155,7 @@ impl<'a> SnapshotReader<'a> {
         let stores = if let Some(stores) = self.stores.take() {
             stores
         } else {
-            let context = self.context;
-            let inventory = self.inventory()?;
-            SnapshotStores::open(inventory, &context.connector(inventory)?, &settings(inventory)?)
-                .await?
+            SnapshotStores::open(self.context, self.inventory()?).await?
         };
         Ok(self.stores.insert(stores))
     }
@@ -205,12 +176,15 @@ impl<'a> SnapshotReader<'a> {
     async fn locate(&mut self, name: &str) -> Result<SnapshotFile, Failure> {
         if let Some(path) = name.strip_prefix("s3://") {
             let (bucket, name) = parse_s3_path(&settings(self.inventory()?)?, path)?;
-            let (scratch, path) = download_path(name)?;
-            bucket.download(name, &path).await.map_err(|error| bad_input(chain(&error)))?;
-            return verified(name, path, S3, scratch);
+            return require_intact(name, SnapshotFile::from_s3(&bucket, name).await?);
         }
         if is_file_or_url(name) {
-            return self.open_local_file(name);
+            let file =
+                require_intact(name, SnapshotFile::open(self.context, name, &self.access.key)?)?;
+            if file.has_wrong_token() {
+                self.context.warning(&format!("warning: {name}: {WRONG_BUNDLED_TOKEN}"));
+            }
+            return Ok(file);
         }
         if self.optional_inventory()?.is_none() {
             return Err(bad_input(format!("there is no file {name}, and no inventory"))
@@ -241,33 +215,8 @@ impl<'a> SnapshotReader<'a> {
         &mut self,
         stored: &StoredSnapshot,
     ) -> Result<SnapshotFile, Failure> {
-        let (scratch, path) = download_path(&stored.view.name)?;
-        fetch::download(self.stores().await?, stored, &path).await?;
-        let view = fetch::verify_download(&path, stored)?;
-        let place = stored.place.clone();
-        let file = SnapshotFile { path, view, place, bundled_token: None, _scratch: Some(scratch) };
+        let file = SnapshotFile::download(self.stores().await?, stored).await?;
         self.find_token(&file).await?;
-        Ok(file)
-    }
-
-    fn open_local_file(&self, name: &str) -> Result<SnapshotFile, Failure> {
-        let file =
-            std::fs::canonicalize(name).map_err(|error| bad_input(format!("{name}: {error}")))?;
-        let scratch = Scratch::create()?;
-        let (path, manifest) = self.access.key.open(self.context, &file, scratch.path())?;
-        let mut file = verified(name, path, LOCAL_FILE, scratch)?;
-        if let Some(manifest) = manifest {
-            file.view.name = manifest.snapshot.name;
-            file.view.created_unix_s = manifest.snapshot.created_unix_s;
-            file.bundled_token = manifest.token.map(|token| token.0);
-            if !bundle_opens(&file.view, file.bundled_token.as_ref()) {
-                self.context.warning(&format!("warning: {name}: {WRONG_BUNDLED_TOKEN}"));
-            }
-        } else if self.access.key.is_given() {
-            self.context.warning(&format!(
-                "warning: {name} is not encrypted, so no passphrase or identity is needed"
-            ));
-        }
         Ok(file)
     }
 
@@ -299,30 +248,9 @@ impl<'a> SnapshotReader<'a> {
     }
 }
 
-/// Returns a path for the download of `name`, which comes from a host or a bucket.
-fn download_path(name: &str) -> Result<(Scratch, PathBuf), Failure> {
-    check_file_name(name)
-        .map_err(|reason| bad_input(format!("the snapshot name `{name}` {reason}")))?;
-    let scratch = Scratch::create()?;
-    let path = scratch.path().join(name);
-    Ok((scratch, path))
-}
-
-fn verified(
-    name: &str,
-    path: PathBuf,
-    place: &str,
-    scratch: Scratch,
-) -> Result<SnapshotFile, Failure> {
-    let view = inspect_copy(&path).map_err(|error| bad_input(format!("{name}: {error}")))?;
-    if let Some(problem) = &view.problem {
-        return Err(bad_input(format!("snapshot {name} cannot be used: {problem}")));
+fn require_intact(name: &str, file: SnapshotFile) -> Result<SnapshotFile, Failure> {
+    match &file.view.problem {
+        Some(problem) => Err(bad_input(format!("snapshot {name} cannot be used: {problem}"))),
+        None => Ok(file),
     }
-    Ok(SnapshotFile {
-        path,
-        view,
-        place: place.to_owned(),
-        bundled_token: None,
-        _scratch: Some(scratch),
-    })
 }

@@ -53,8 +53,7 @@ pub async fn remove(
     from: Option<&str>,
 ) -> Result<RemoveOutcome, Failure> {
     let inventory = context.inventory()?;
-    let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
-    let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
+    let mut stores = SnapshotStores::open(context, &inventory).await?;
     let mut listed = stores.list().await;
     let is_in_location =
         |snapshot: &&StoredSnapshot| from.is_none_or(|location| location == snapshot.place);
@@ -104,12 +103,12 @@ fn places_and_names(snapshots: &[StoredSnapshot]) -> BTreeSet<(&String, &String)
 /// Removes the oldest snapshots, counted separately for each server on its disk and in S3.
 pub async fn prune(context: &Context, request: &PruneRequest) -> Result<RemoveOutcome, Failure> {
     let inventory = context.inventory()?;
-    let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
+    let settings = settings(&inventory)?;
     let base = request.name.as_deref().unwrap_or(&settings.name);
     let retention = request.keep.or(settings.retention).unwrap_or(5);
     let s3_retention =
         request.keep.or(settings.s3.as_ref().map(|s3| s3.retention)).unwrap_or(retention);
-    let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
+    let mut stores = SnapshotStores::open(context, &inventory).await?;
     let mut listed = stores.list().await;
     let keep = |place: &str| if place == S3 { s3_retention } else { retention };
     let mut verified = BTreeSet::new();

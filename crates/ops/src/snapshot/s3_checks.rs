@@ -137,8 +137,7 @@ async fn test(
             observer.warning(&format!("warning: {host}: {message}"));
         }
     };
-    let connector =
-        InventoryConnector::new(inventory, &context.login()?, true, Arc::new(on_progress));
+    let connector = context.starting_connector(inventory, Arc::new(on_progress))?;
     let probe = S3Probe {
         folder: S3Folder::default(),
         writes: !options.check,
@@ -146,7 +145,6 @@ async fn test(
             .then(|| inventory.cluster_name.clone()),
         former_owner: options.from_cluster.clone(),
     };
-    let connector = connector.with_binaries(options.bin_dir.as_deref());
     let Some(result) = run_on_a_server(inventory, &connector, settings, probe).await else {
         return Ok(false);
     };

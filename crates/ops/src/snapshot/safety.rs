@@ -8,7 +8,6 @@ use k3sup_rs_runner::envelope::{Envelope, SafetySnapshot};
 
 use super::remove::{expired, remove_one};
 use super::save::save_and_verify;
-use super::settings;
 use super::stores::SnapshotStores;
 use crate::Context;
 
@@ -38,9 +37,7 @@ impl SnapshotBeforeChange<'_> {
     async fn save_and_prune(&self) -> Result<String, Failure> {
         let inventory =
             self.envelope.leaving_nodes().fold(self.envelope.inventory.clone(), Inventory::without);
-        let connector = self.context.connector(&inventory)?;
-        let mut stores =
-            SnapshotStores::open(&inventory, &connector, &settings(&inventory)?).await?;
+        let mut stores = SnapshotStores::open(self.context, &inventory).await?;
         let mut result = Err(Failure::new(ExitCode::Unreachable, "no server is reachable"));
         for server in &mut stores.servers {
             result = save_and_verify(server, CHANGE_SAFETY_BASE).await.map_err(Failure::from);

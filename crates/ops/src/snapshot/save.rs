@@ -6,7 +6,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::error::SnapshotError;
 use super::stores::{SnapshotServer, SnapshotStores};
-use super::{SnapshotEvent, SnapshotList, StoredSnapshot, settings};
+use super::{SnapshotEvent, SnapshotList, StoredSnapshot};
 use crate::client::NewSnapshot;
 use crate::context::Context;
 use crate::operation::{OperationRequest, OperationSpec};
@@ -69,8 +69,7 @@ pub(crate) async fn save_copies(
         Failure::new(ExitCode::BadInput, format!("the snapshot name `{}` {reason}", request.name))
     })?;
     let inventory = context.inventory()?;
-    let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
-    let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
+    let mut stores = SnapshotStores::open(context, &inventory).await?;
     if let SaveTarget::Server(server_name) = &request.target {
         if inventory.servers().all(|host| host.name != *server_name) {
             let message = format!("{server_name} is not a server of the inventory");
@@ -141,9 +140,7 @@ async fn save_on_servers(
 
 /// Saves a snapshot as a step of another command, whose output it leaves alone.
 pub(crate) async fn save_as_step(context: &Context, inventory: &Inventory) -> Result<(), Failure> {
-    let mut stores =
-        SnapshotStores::open(inventory, &context.connector(inventory)?, &settings(inventory)?)
-            .await?;
+    let mut stores = SnapshotStores::open(context, inventory).await?;
     for server in &mut stores.servers {
         match save_and_verify(server, "on-demand").await {
             Ok((view, warning)) => {

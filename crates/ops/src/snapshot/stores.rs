@@ -20,10 +20,10 @@ use super::lineage::Lineage;
 use super::s3_folder::S3Folder;
 use crate::client::{ClientResult, HostClient, put_private_file};
 use crate::distribution::{self, Distribution};
-use crate::failures;
 use crate::operation::Operation;
 use crate::server::ServerSession;
 use crate::step_journal::StepJournal;
+use crate::{Context, failures};
 
 /// The name of S3 in [`StoredSnapshot::place`] and wherever a server can be named.
 pub const S3: &str = "s3";
@@ -40,9 +40,6 @@ pub(super) struct SnapshotServer {
     pub(super) location: NodeLocation,
     facts: Facts,
     pub(super) distribution: &'static dyn Distribution,
-    /// The directory that acts as `/` on a lab host (a simulated host on the control node); empty
-    /// on a real host.
-    lab_root: String,
     /// The snapshot directory.
     pub(super) dir: String,
     /// The directory of the snapshot metadata.
@@ -83,11 +80,8 @@ impl SnapshotStores {
     ///
     /// # Errors
     /// Fails if no server is reachable and there is no S3 bucket either.
-    pub(super) async fn open(
-        inventory: &Inventory,
-        connector: &InventoryConnector,
-        settings: &SnapshotSettings,
-    ) -> Result<Self, Failure> {
+    pub(super) async fn open(context: &Context, inventory: &Inventory) -> Result<Self, Failure> {
+        let (connector, settings) = (&context.connector(inventory)?, &super::settings(inventory)?);
         let opened = inventory.servers().map(|host| server(inventory, connector, settings, host));
         let mut servers = Vec::new();
         let mut problems = Vec::new();
@@ -118,35 +112,28 @@ impl SnapshotStores {
 
     /// Lists the snapshots of all locations, oldest first.
     pub(super) async fn list(&mut self) -> Vec<StoredSnapshot> {
-        let mut snapshot_list = Vec::new();
-        let listed = join_all(self.servers.iter_mut().map(SnapshotServer::list)).await;
-        for (server, listed) in self.servers.iter().zip(listed) {
-            let location = place_of(&server.name);
-            match listed {
-                Ok(views) => {
-                    snapshot_list.extend(
-                        views
-                            .into_iter()
-                            .map(|view| StoredSnapshot { place: location.clone(), view }),
-                    );
-                }
-                Err(error) => self.problems.push(error.into()),
-            }
-        }
-        if let Some(bucket) = &self.bucket {
-            match bucket.list().await {
-                Ok(views) => {
-                    snapshot_list.extend(
-                        views.into_iter().map(|view| StoredSnapshot { place: S3.to_owned(), view }),
-                    );
-                }
-                Err(error) => self.problems.push(SnapshotError::S3(error).into()),
-            }
-        }
-        snapshot_list.sort_by_key(|snapshot_list| {
-            (snapshot_list.view.created_unix_s, snapshot_list.view.name.clone())
+        let lists = self.servers.iter_mut().map(async |server| {
+            (place_of(&server.name), server.list().await.map_err(Failure::from))
         });
-        snapshot_list
+        let mut lists = join_all(lists).await;
+        if let Some(bucket) = &self.bucket {
+            lists.push((
+                S3.to_owned(),
+                bucket.list().await.map_err(|error| SnapshotError::S3(error).into()),
+            ));
+        }
+        let mut snapshots = Vec::new();
+        for (place, list) in lists {
+            match list {
+                Ok(views) => snapshots.extend(
+                    views.into_iter().map(|view| StoredSnapshot { place: place.clone(), view }),
+                ),
+                Err(failure) => self.problems.push(failure),
+            }
+        }
+        snapshots
+            .sort_by_key(|StoredSnapshot { view, .. }| (view.created_unix_s, view.name.clone()));
+        snapshots
     }
 
     /// Like [`Self::list`], for finding the snapshot `name`. For `latest`, it leaves out those of other
@@ -217,7 +204,7 @@ impl SnapshotStores {
     /// Makes the sessions of all reachable servers hold the lock. Fails if it was broken.
     pub(crate) async fn share_lock(&mut self, operation: &Operation<'_>) -> Result<(), Failure> {
         for server in &mut self.servers {
-            operation.share_lock(&mut server.client, &server.lab_root).await?;
+            operation.share_lock(&mut server.client, &server.facts).await?;
         }
         Ok(())
     }
@@ -254,14 +241,13 @@ async fn server(
     let default_dir = adopted.and_then(|installed| installed.setting("etcd-snapshot-dir"));
     let default_dir =
         default_dir.map_or_else(|| format!("{data_dir}/server/db/snapshots"), str::to_owned);
-    let root = facts.lab_root.clone().unwrap_or_default();
+    let root = facts.lab_root.as_deref().unwrap_or_default();
     let distribution = distribution::select(inventory.distribution);
     Ok(SnapshotServer {
         distribution,
         name,
         dir: settings.dir.clone().unwrap_or(default_dir),
-        metadata_dir: distribution.snapshot_metadata_dir(&location, &root),
-        lab_root: root,
+        metadata_dir: distribution.snapshot_metadata_dir(&location, root),
         location,
         facts,
         client,

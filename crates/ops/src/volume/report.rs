@@ -56,7 +56,7 @@ pub struct VolumeReport {
 
 impl VolumeReport {
     /// Describes each backup that does not expire, with the advice for it.
-    pub fn describe_holds(&self) -> impl Iterator<Item = (String, String)> {
+    pub(crate) fn describe_holds(&self) -> impl Iterator<Item = (String, String)> {
         let claim = &self.claim;
         self.last.iter().flat_map(|it| &it.holds).map(move |id| {
             let fact = format!("it was emptied or shrank sharply after the backup {id}, which therefore does not expire");

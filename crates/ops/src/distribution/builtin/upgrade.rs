@@ -8,7 +8,7 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_builtin::current_release_path;
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::release::program_version;
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_runner::reach::InventoryConnector;
@@ -16,6 +16,7 @@ use k3sup_rs_runner::reach::InventoryConnector;
 use super::Builtin;
 use crate::client::{ClientResult, HostClient};
 use crate::distribution::upgrade::{Upgrade, UpgradeTarget};
+use crate::failures::bad_input;
 use crate::upgrade::FollowUp;
 use crate::{Context, kubernetes};
 
@@ -85,7 +86,6 @@ impl Upgrade for Builtin {
 /// Makes the playbook install the Kubernetes release `to`, a version or a directory, and returns
 /// its version.
 fn select_kubernetes(inventory: &mut Inventory, to: &str) -> Result<String, Failure> {
-    let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
     let is_name = to.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c));
     let version = if Path::new(to).is_dir() {
         let dir = std::fs::canonicalize(to).map_err(|error| bad_input(format!("{to}: {error}")))?;
@@ -129,7 +129,6 @@ fn local_version(inventory: &Inventory) -> Option<String> {
 
 /// Makes the playbook install the build at the path `to`, and returns its version.
 fn select_binary(inventory: &mut Inventory, to: &str) -> Result<String, Failure> {
-    let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
     let path = match std::fs::canonicalize(to) {
         Ok(path) => path,
         Err(_) if Version::parse(to).is_some() => {

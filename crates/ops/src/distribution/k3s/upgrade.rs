@@ -9,7 +9,7 @@ use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{CommandSpec, HostErrorKind};
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_k3s::{PinnedK3s, pinned_k3s, resolve_k3s_channel};
 use k3sup_rs_runner::k3s_versions;
 use k3sup_rs_runner::reach::InventoryConnector;
@@ -19,6 +19,7 @@ use super::K3s;
 use crate::Context;
 use crate::client::{ClientResult, HostClient};
 use crate::distribution::upgrade::{Upgrade, UpgradeTarget};
+use crate::failures::bad_input;
 use crate::membership::refused;
 use crate::preflight::{WarningSink, read_only_job};
 use crate::upgrade::FollowUp;
@@ -137,7 +138,6 @@ async fn select_release(
     to: Option<&str>,
 ) -> Result<Option<String>, Failure> {
     let Some(to) = to else { return resolve_inventory_version(inventory).await };
-    let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
     if Path::new(to).is_file() {
         let path =
             std::fs::canonicalize(to).map_err(|error| bad_input(format!("{to}: {error}")))?;
