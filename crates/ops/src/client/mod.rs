@@ -135,6 +135,11 @@ impl<'a> HostClient<'a> {
     }
 }
 
+/// Returns the change that creates a directory with `mode`.
+pub(crate) fn make_directory(path: String, mode: u32) -> Change {
+    Change::MakeDirectory { path, mode, owner: None, group: None }
+}
+
 /// Returns the change that writes a file with `mode`.
 pub(crate) fn put_file(path: String, content: FileContent, mode: u32) -> Change {
     let validate = Vec::new();

@@ -21,10 +21,14 @@ pub(crate) trait Credentials {
     ) -> Result<ClientCredentials, Failure>;
 
     /// Updates the stored credentials after a node joined or left.
-    async fn members_changed(&self, outcome: &PlaybookOutcome) -> Result<(), Failure>;
+    async fn members_changed(&self, _outcome: &PlaybookOutcome) -> Result<(), Failure> {
+        Ok(())
+    }
 
     /// Updates the stored credentials after the nodes received new certificates.
-    async fn certificates_rotated(&self, outcome: &PlaybookOutcome) -> Result<(), Failure>;
+    async fn certificates_rotated(&self, _outcome: &PlaybookOutcome) -> Result<(), Failure> {
+        Ok(())
+    }
 
     /// Replaces the CAs of the running cluster.
     async fn rotate_ca(
@@ -40,8 +44,10 @@ pub(crate) trait Credentials {
     /// operations until the rotation ends.
     async fn check_token_rotation(
         &self,
-        context: &Context,
-        inventory: &Inventory,
-        new_token: Option<&Secret>,
-    ) -> Result<(), Failure>;
+        _context: &Context,
+        _inventory: &Inventory,
+        _new_token: Option<&Secret>,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
 }

@@ -25,11 +25,12 @@ pub(crate) trait Inspect {
     /// Adds the servers' newest snapshots to `view`, unless the nodes report them themselves.
     async fn add_snapshot_status(
         &self,
-        context: &Context,
-        inventory: &Inventory,
-        connector: &InventoryConnector,
-        view: &mut ClusterView,
-    );
+        _context: &Context,
+        _inventory: &Inventory,
+        _connector: &InventoryConnector,
+        _view: &mut ClusterView,
+    ) {
+    }
 }
 
 /// Returns the address that the node on `server` listens on, without a port.

@@ -2,7 +2,7 @@
 //!
 //! Plain differences are data in a [`Descriptor`]. Effects are methods of one trait per area, which
 //! the trait `Distribution` combines; `k3s` and `builtin` implement them. Only `select` looks at
-//! which distribution an inventory names.
+//! which distribution an inventory names. A method that only one of them needs does nothing by default.
 
 mod builtin;
 pub(crate) mod credentials;

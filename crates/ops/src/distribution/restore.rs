@@ -25,10 +25,12 @@ pub(crate) trait RestoreChecks {
     /// Checks that this kind of cluster can be restored or recovered at all.
     fn check_supported(
         &self,
-        job: &RestoreJob<'_>,
-        servers: &RestoreServers<'_>,
-        states: &[RestoreServerState],
-    ) -> Result<(), Failure>;
+        _job: &RestoreJob<'_>,
+        _servers: &RestoreServers<'_>,
+        _states: &[RestoreServerState],
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
 
     /// Checks the servers, of which `first` is reset, from its own data if `is_recovery`.
     async fn check_servers(
@@ -39,25 +41,31 @@ pub(crate) trait RestoreChecks {
         is_recovery: bool,
     ) -> Result<(), Failure>;
 
-    /// Checks that the servers can read the format of `snapshot`.
-    fn check_snapshot_format(&self, snapshot: &SnapshotView) -> Result<(), Failure>;
+    /// Checks that the servers can read the format of `snapshot`. The built-in store reads both.
+    fn check_snapshot_format(&self, _snapshot: &SnapshotView) -> Result<(), Failure> {
+        Ok(())
+    }
 
     /// Checks that the servers' version can take over the data of `snapshot`.
     async fn check_snapshot_version(
         &self,
-        job: &RestoreJob<'_>,
-        servers: &mut RestoreServers<'_>,
-        states: &[RestoreServerState],
-        snapshot: &SnapshotView,
-    ) -> Result<(), Failure>;
+        _job: &RestoreJob<'_>,
+        _servers: &mut RestoreServers<'_>,
+        _states: &[RestoreServerState],
+        _snapshot: &SnapshotView,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
 
     /// Checks that the servers' version can take over the data from before the restore.
     async fn check_rollback(
         &self,
-        job: &RestoreJob<'_>,
-        servers: &mut RestoreServers<'_>,
-        states: &[RestoreServerState],
-    ) -> Result<(), Failure>;
+        _job: &RestoreJob<'_>,
+        _servers: &mut RestoreServers<'_>,
+        _states: &[RestoreServerState],
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
 
     /// Explains what happens if the server `name`, which is left out, comes back.
     fn left_out_note(&self, name: &str) -> String;
@@ -67,25 +75,30 @@ pub(crate) trait RestoreChecks {
 #[async_trait(?Send)]
 pub(crate) trait RestoreState {
     /// Completes `location` from the host's variables, because the node may not be installed yet.
-    fn apply_inventory(&self, location: &mut NodeLocation, vars: &Vars);
+    fn apply_inventory(&self, _location: &mut NodeLocation, _vars: &Vars) {}
 
     /// Returns whether `server` runs a member of the store.
-    fn runs_store(&self, server: &RestoreServer) -> bool;
+    fn runs_store(&self, _server: &RestoreServer) -> bool {
+        true
+    }
 
     /// Returns the name of the server's node, if that can differ from its name in the inventory.
-    fn adopted_node_name(&self, server: &RestoreServer) -> Option<String>;
+    fn adopted_node_name(&self, _server: &RestoreServer) -> Option<String> {
+        None
+    }
 
     /// Fills in which cluster the data on disk belongs to, if the disk does not record it.
-    fn identify_cluster(&self, server: &RestoreServer, state: &mut RestoreServerState);
+    fn identify_cluster(&self, _server: &RestoreServer, _state: &mut RestoreServerState) {}
 
     /// Records in a new `fence` what later steps need to know about the cluster that is replaced.
     async fn record_old_cluster(
         &self,
-        servers: &mut RestoreServers<'_>,
-        intent: &RestoreIntent,
-        states: &[RestoreServerState],
-        fence: &mut Fence,
-    );
+        _servers: &mut RestoreServers<'_>,
+        _intent: &RestoreIntent,
+        _states: &[RestoreServerState],
+        _fence: &mut Fence,
+    ) {
+    }
 
     /// Returns the ID by which the restored cluster is recognised later.
     fn restored_cluster_id(&self, intent: &RestoreIntent, server: &RestoreServer) -> String;
@@ -94,10 +107,14 @@ pub(crate) trait RestoreState {
     fn store_hash_read(&self, server: &RestoreServer, revision: i64) -> Result<Read, Failure>;
 
     /// Returns the directory, below the data directory, where the restore `stamp` saves credentials.
-    fn credentials_backup(&self, stamp: &str) -> Option<String>;
+    fn credentials_backup(&self, _stamp: &str) -> Option<String> {
+        None
+    }
 
     /// Returns the short hashes of the tokens that decrypt the bootstrap data in `snapshot`.
-    fn bootstrap_keys<'a>(&self, snapshot: &'a SnapshotView) -> &'a [String];
+    fn bootstrap_keys<'a>(&self, _snapshot: &'a SnapshotView) -> &'a [String] {
+        &[]
+    }
 }
 
 /// Executes the steps of a restore. Every step can be repeated after an interruption.
@@ -114,7 +131,9 @@ pub(crate) trait RestoreSteps {
 
     /// Returns the advice for clients whose caches outlive the rollback of a reset. The old data
     /// returns with its old revision, which is below what clients of the restored cluster have seen.
-    fn stale_caches_notice(&self) -> Option<&'static str>;
+    fn stale_caches_notice(&self) -> Option<&'static str> {
+        None
+    }
 
     /// Keeps the node on `server` from starting.
     async fn close_fence(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure>;
@@ -155,7 +174,9 @@ pub(crate) trait RestoreSteps {
     ) -> Result<PlaybookOutcome, Failure>;
 
     /// Returns the changes that remove the files which only an unfinished restore needs.
-    fn cleanup(&self, execution: &Execution<'_>, server: &RestoreServer) -> Vec<Change>;
+    fn cleanup(&self, _execution: &Execution<'_>, _server: &RestoreServer) -> Vec<Change> {
+        Vec::new()
+    }
 
     /// Deletes, through `server`, the record of the node `name`, which only the snapshot knew.
     async fn forget_stale_node(

@@ -11,7 +11,9 @@ pub(crate) trait Snapshots {
     fn check_schedule(&self, schedule: &str) -> Result<(), SettingError>;
 
     /// Checks that the servers accept the S3 `endpoint`.
-    fn check_s3_endpoint(&self, endpoint: &str) -> Result<(), SettingError>;
+    fn check_s3_endpoint(&self, _endpoint: &str) -> Result<(), SettingError> {
+        Ok(())
+    }
 
     /// Returns the directory with the metadata of verified snapshots. `root` is the directory that
     /// acts as `/` on a lab host (a host simulated on the control node).
@@ -22,5 +24,7 @@ pub(crate) trait Snapshots {
     fn save_snapshot_request(&self, location: &NodeLocation, base: &str) -> Vec<Change>;
 
     /// Returns the change that removes the snapshot `name` from the node's own records, if it has any.
-    fn forget_snapshot_request(&self, location: &NodeLocation, name: &str) -> Option<Change>;
+    fn forget_snapshot_request(&self, _location: &NodeLocation, _name: &str) -> Option<Change> {
+        None
+    }
 }

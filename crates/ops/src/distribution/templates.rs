@@ -8,8 +8,12 @@ use crate::render::HostFile;
 /// Selects templates.
 pub(crate) trait Templates {
     /// Returns the template of `file` on a host with `role`.
-    fn template(&self, file: HostFile, role: Option<Role>) -> String;
+    fn template(&self, file: HostFile, role: Option<Role>) -> String {
+        file.template(role)
+    }
 
     /// Returns caveats about `file` as rendered for `host`.
-    fn render_notes(&self, file: HostFile, host: &Host) -> Vec<&'static str>;
+    fn render_notes(&self, _file: HostFile, _host: &Host) -> Vec<&'static str> {
+        Vec::new()
+    }
 }

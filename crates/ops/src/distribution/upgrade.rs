@@ -52,8 +52,10 @@ pub(crate) trait Upgrade {
     /// Checks that a node with the version in `inventory` may join the running cluster.
     async fn check_joining_version(
         &self,
-        context: &Context,
-        inventory: &Inventory,
-        connector: &InventoryConnector,
-    ) -> Result<(), Failure>;
+        _context: &Context,
+        _inventory: &Inventory,
+        _connector: &InventoryConnector,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
 }

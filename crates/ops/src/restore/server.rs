@@ -18,7 +18,7 @@ use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::job::RestoreJob;
 use crate::Context;
-use crate::client::{ClientError, HostClient, put_private_file};
+use crate::client::{ClientError, HostClient, make_directory, put_private_file};
 use crate::distribution::Distribution;
 use crate::server::ServerSession;
 
@@ -166,13 +166,11 @@ impl RestoreServer {
     /// Returns the changes that create the directories for the fence and snapshots, with the modes
     /// that the node itself uses: other users must be able to read the K3s agent's files.
     pub(crate) fn create_dir_changes(&self) -> Vec<Change> {
-        let create_dir =
-            |path, mode| Change::MakeDirectory { path, mode, owner: None, group: None };
         let data_dir_mode = self.distribution.descriptor().data_dir_mode;
         vec![
-            create_dir(self.location.layout.data_dir.clone(), data_dir_mode),
-            create_dir(self.data_path("server"), 0o700),
-            create_dir(self.data_path("server/db"), 0o700),
+            make_directory(self.location.layout.data_dir.clone(), data_dir_mode),
+            make_directory(self.data_path("server"), 0o700),
+            make_directory(self.data_path("server/db"), 0o700),
         ]
     }
 

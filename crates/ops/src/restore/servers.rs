@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_cluster::protocol::{Change, FileContent};
+use k3sup_rs_cluster::protocol::FileContent;
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::advice::{Refusal, Remedy};
@@ -16,7 +16,7 @@ use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::source::SelectedSnapshot;
 use crate::Context;
-use crate::client::put_private_file;
+use crate::client::{make_directory, put_private_file};
 
 /// All servers of the inventory.
 pub(crate) struct RestoreServers<'a> {
@@ -158,7 +158,7 @@ impl<'a> RestoreServers<'a> {
             size: snapshot.view.bytes,
         };
         let mut changes = server.create_dir_changes();
-        changes.push(Change::MakeDirectory { path: dir, mode: 0o700, owner: None, group: None });
+        changes.push(make_directory(dir, 0o700));
         changes.push(put_private_file(path.clone(), content));
         server.client.apply(changes).await?;
         Ok(path)

@@ -18,7 +18,7 @@ use super::SnapshotSettings;
 use super::error::SnapshotError;
 use super::lineage::Lineage;
 use super::s3_folder::S3Folder;
-use crate::client::{ClientResult, HostClient, put_private_file};
+use crate::client::{ClientResult, HostClient, make_directory, put_private_file};
 use crate::distribution::{self, Distribution};
 use crate::operation::Operation;
 use crate::server::ServerSession;
@@ -331,10 +331,5 @@ pub(crate) fn parse_s3_path<'p>(
 /// Returns the change that creates the parent directory of `path`.
 pub(super) fn create_parent_directory(path: &str) -> Change {
     let parent = Path::new(path).parent().unwrap_or(Path::new("/"));
-    Change::MakeDirectory {
-        path: parent.to_string_lossy().into_owned(),
-        mode: 0o700,
-        owner: None,
-        group: None,
-    }
+    make_directory(parent.to_string_lossy().into_owned(), 0o700)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{Change, FileContent};
+use k3sup_rs_cluster::protocol::FileContent;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
@@ -15,7 +15,7 @@ use k3sup_rs_volumes::{Backup, Config, Request, Settings};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::client::{HostClient, put_file};
+use crate::client::{HostClient, make_directory, put_file};
 use crate::{Context, cluster_state, failures};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
@@ -117,15 +117,7 @@ impl<'a> NodeSession<'a> {
             FileContent::Local { path: path.to_string_lossy().into_owned(), sha256, size };
         let mut changes = vec![put_file(self.config.restic.clone(), content, 0o755)];
         if !self.client.exists(self.bin_dir.clone()).await? {
-            changes.insert(
-                0,
-                Change::MakeDirectory {
-                    path: self.bin_dir.clone(),
-                    mode: 0o755,
-                    owner: None,
-                    group: None,
-                },
-            );
+            changes.insert(0, make_directory(self.bin_dir.clone(), 0o755));
         }
         Ok(self.client.apply(changes).await?)
     }

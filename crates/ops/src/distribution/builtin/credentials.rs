@@ -7,7 +7,6 @@ use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 
 use super::{Builtin, key_rotation, rotation_marker};
@@ -120,15 +119,6 @@ impl Credentials for Builtin {
         ))?;
         rotation_marker::write(&checked, scope).await?;
         drop_old_cas(context, &checked).await
-    }
-
-    async fn check_token_rotation(
-        &self,
-        _context: &Context,
-        _inventory: &Inventory,
-        _new_token: Option<&Secret>,
-    ) -> Result<(), Failure> {
-        Ok(())
     }
 }
 

@@ -1,13 +1,9 @@
 //! Reads the state of servers that run the built-in node.
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::protocol::{MeasureRequest, StoreEndpoint};
-use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::Builtin;
-use crate::Context;
 use crate::distribution::inspect::{Inspect, node_address};
 use crate::server::ServerSession;
 
@@ -24,14 +20,5 @@ impl Inspect for Builtin {
 
     fn log_request(&self, service: String) -> MeasureRequest {
         MeasureRequest::NodeLog { service, is_k3s: false }
-    }
-
-    async fn add_snapshot_status(
-        &self,
-        _context: &Context,
-        _inventory: &Inventory,
-        _connector: &InventoryConnector,
-        _view: &mut ClusterView,
-    ) {
     }
 }

@@ -8,7 +8,6 @@ mod new_ca;
 mod restore;
 mod rotation_marker;
 mod snapshots;
-mod templates;
 mod upgrade;
 mod verify;
 
@@ -18,6 +17,8 @@ use super::{Descriptor, Distribution};
 
 /// The built-in node.
 pub(super) struct Builtin;
+
+impl super::templates::Templates for Builtin {}
 
 impl Distribution for Builtin {
     fn descriptor(&self) -> &'static Descriptor {

@@ -6,15 +6,12 @@
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::has_extra;
-use k3sup_rs_ansible::template::Vars;
 use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, backup_dir_name};
 use k3sup_rs_cluster::protocol::{ApiAction, Change, CommandSpec, Read};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
-use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::TlsDirectory;
-use k3sup_rs_runner::NodeLocation;
 
 use super::{Builtin, new_ca};
 use crate::distribution::restore::{RestoreChecks, RestoreState, RestoreSteps};
@@ -28,15 +25,6 @@ use crate::restore::servers::RestoreServers;
 
 #[async_trait(?Send)]
 impl RestoreChecks for Builtin {
-    fn check_supported(
-        &self,
-        _job: &RestoreJob<'_>,
-        _servers: &RestoreServers<'_>,
-        _states: &[RestoreServerState],
-    ) -> Result<(), Failure> {
-        Ok(())
-    }
-
     async fn check_servers(
         &self,
         _job: &RestoreJob<'_>,
@@ -50,30 +38,6 @@ impl RestoreChecks for Builtin {
         }
     }
 
-    fn check_snapshot_format(&self, _snapshot: &SnapshotView) -> Result<(), Failure> {
-        // The built-in store also imports etcd's snapshots.
-        Ok(())
-    }
-
-    async fn check_snapshot_version(
-        &self,
-        _job: &RestoreJob<'_>,
-        _servers: &mut RestoreServers<'_>,
-        _states: &[RestoreServerState],
-        _snapshot: &SnapshotView,
-    ) -> Result<(), Failure> {
-        Ok(())
-    }
-
-    async fn check_rollback(
-        &self,
-        _job: &RestoreJob<'_>,
-        _servers: &mut RestoreServers<'_>,
-        _states: &[RestoreServerState],
-    ) -> Result<(), Failure> {
-        Ok(())
-    }
-
     fn left_out_note(&self, name: &str) -> String {
         format!(
             "{name} is left out of the restore: if it comes back with old data, it fences \
@@ -84,27 +48,6 @@ impl RestoreChecks for Builtin {
 
 #[async_trait(?Send)]
 impl RestoreState for Builtin {
-    fn apply_inventory(&self, _location: &mut NodeLocation, _vars: &Vars) {}
-
-    fn runs_store(&self, _server: &RestoreServer) -> bool {
-        true
-    }
-
-    fn adopted_node_name(&self, _server: &RestoreServer) -> Option<String> {
-        None
-    }
-
-    fn identify_cluster(&self, _server: &RestoreServer, _state: &mut RestoreServerState) {}
-
-    async fn record_old_cluster(
-        &self,
-        _servers: &mut RestoreServers<'_>,
-        _intent: &RestoreIntent,
-        _states: &[RestoreServerState],
-        _fence: &mut Fence,
-    ) {
-    }
-
     fn restored_cluster_id(&self, _intent: &RestoreIntent, server: &RestoreServer) -> String {
         server.view.as_ref().map_or_default(|view| view.cluster_id.clone())
     }
@@ -123,14 +66,6 @@ impl RestoreState for Builtin {
             endpoint,
             revision,
         })
-    }
-
-    fn credentials_backup(&self, _stamp: &str) -> Option<String> {
-        None
-    }
-
-    fn bootstrap_keys<'a>(&self, _snapshot: &'a SnapshotView) -> &'a [String] {
-        &[]
     }
 }
 
@@ -151,10 +86,6 @@ impl RestoreSteps for Builtin {
             execution.prepare_hosts(None).await?;
         }
         Ok(())
-    }
-
-    fn stale_caches_notice(&self) -> Option<&'static str> {
-        None
     }
 
     async fn close_fence(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {
@@ -237,10 +168,6 @@ impl RestoreSteps for Builtin {
             new_ca::announce(execution.job, servers.get(&intent.first)?, &outcome).await?;
         }
         Ok(outcome)
-    }
-
-    fn cleanup(&self, _execution: &Execution<'_>, _server: &RestoreServer) -> Vec<Change> {
-        Vec::new()
     }
 
     async fn forget_stale_node(

@@ -16,10 +16,6 @@ impl Snapshots for Builtin {
         Schedule::parse(schedule).map(drop).map_err(SettingError::Schedule)
     }
 
-    fn check_s3_endpoint(&self, _endpoint: &str) -> Result<(), SettingError> {
-        Ok(())
-    }
-
     fn snapshot_metadata_dir(&self, location: &NodeLocation, _root: &str) -> String {
         format!("{}/server/db/.metadata", location.layout.data_dir)
     }
@@ -34,9 +30,5 @@ impl Snapshots for Builtin {
             timeout_ms: SAVE_TIMEOUT_MS,
             ..CommandSpec::default()
         })]
-    }
-
-    fn forget_snapshot_request(&self, _location: &NodeLocation, _name: &str) -> Option<Change> {
-        None
     }
 }

@@ -11,7 +11,6 @@ use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::release::program_version;
 use k3sup_rs_distribution::settings::eval_host_var;
-use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::Builtin;
 use crate::client::{ClientResult, HostClient};
@@ -71,15 +70,6 @@ impl Upgrade for Builtin {
 
     fn datastore(&self, _inventory: &Inventory) -> SkewDatastore {
         SkewDatastore::Own
-    }
-
-    async fn check_joining_version(
-        &self,
-        _context: &Context,
-        _inventory: &Inventory,
-        _connector: &InventoryConnector,
-    ) -> Result<(), Failure> {
-        Ok(())
     }
 }
 

@@ -32,14 +32,6 @@ impl Credentials for K3s {
             .map(ClientCredentials::Kubeconfig)
     }
 
-    async fn members_changed(&self, _outcome: &PlaybookOutcome) -> Result<(), Failure> {
-        Ok(())
-    }
-
-    async fn certificates_rotated(&self, _outcome: &PlaybookOutcome) -> Result<(), Failure> {
-        Ok(())
-    }
-
     async fn rotate_ca(
         &self,
         operation: &Operation<'_>,

@@ -15,7 +15,7 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
 
-use crate::client::{put_file, put_private_file};
+use crate::client::{make_directory, put_file, put_private_file};
 use crate::restore::server::RestoreServer;
 
 /// The entries of the `server` directory that belong to the store's contents.
@@ -118,12 +118,7 @@ impl RestoreServer {
         for (name, content) in files {
             let path = format!("{directory}/{name}");
             changes.extend([
-                Change::MakeDirectory {
-                    path: directory.clone(),
-                    mode: 0o700,
-                    owner: None,
-                    group: None,
-                },
+                make_directory(directory.clone(), 0o700),
                 put_private_file(path.clone(), FileContent::Bytes(content.clone())),
                 Change::SetTimes { path, accessed: None, modified: Some(1) },
             ]);
@@ -175,7 +170,7 @@ impl RestoreServer {
         let mut changes = Vec::new();
         if !self.client.exists(drop_ins.clone()).await? {
             let path = drop_ins.clone();
-            changes.push(Change::MakeDirectory { path, mode: 0o755, owner: None, group: None });
+            changes.push(make_directory(path, 0o755));
         }
         changes.push(write_text(token_file.clone(), format!("{}\n", password.expose())));
         if !installed.is_own {

@@ -7,7 +7,7 @@ use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceStage};
 use k3sup_rs_cluster::protocol::{Change, FileContent};
 use k3sup_rs_core::error::Failure;
 
-use crate::client::put_file;
+use crate::client::{make_directory, put_file};
 use crate::restore::server::RestoreServer;
 
 impl RestoreServer {
@@ -30,12 +30,7 @@ impl RestoreServer {
             self.data_path(FENCE_PATH)
         );
         let changes = vec![
-            Change::MakeDirectory {
-                path: directory.unwrap_or_default(),
-                mode: 0o755,
-                owner: None,
-                group: None,
-            },
+            make_directory(directory.unwrap_or_default(), 0o755),
             put_file(drop_in, FileContent::Bytes(Bytes::from(text)), 0o644),
             Change::ReloadUnits,
         ];

@@ -16,7 +16,7 @@ use k3sup_rs_k3s::PinnedK3s;
 use k3sup_rs_k3s::reset::{ResetCommand, ResetToken};
 
 use super::versions::{inventory_version, version_variables};
-use crate::client::put_private_file;
+use crate::client::{make_directory, put_private_file};
 use crate::journal::now_unix_s;
 use crate::restore::execution::{Execution, RESET_TIMEOUT_MS};
 use crate::restore::server::RestoreServer;
@@ -181,7 +181,7 @@ impl Execution<'_> {
         }
         // K3s renames the directory, and before 2023 fails if there is none.
         let path = server.data_path("server/db/etcd");
-        let create_dir = Change::MakeDirectory { path, mode: 0o700, owner: None, group: None };
+        let create_dir = make_directory(path, 0o700);
         Ok(server.client.apply(vec![create_dir]).await?)
     }
 
