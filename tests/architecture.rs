@@ -91,6 +91,8 @@ fn crates_avoid_their_forbidden_dependencies() {
     for (name, forbidden) in [
         ("executor", &["store", "openraft", "ssh", "russh", "cluster"][..]),
         ("ssh", &["cluster"]),
+        ("k3s", &["ansible"]),
+        ("builtin", &["ansible"]),
         ("store", &["cluster", "protocol"]),
         ("ops", &["dialoguer", "indicatif", "terminal"]),
     ] {
@@ -148,10 +150,10 @@ fn every_playbook_and_template_is_compiled_in() {
     }
 }
 
-/// A crate can only embed its own files, so `ansible` has copies of the inventories that are built in.
+/// A crate can only embed its own files, so `inventory` has copies of the inventories that are built in.
 #[test]
 fn the_embedded_inventories_match_the_shipped_ones() {
-    for copy in entries(&root().join("crates/ansible/inventories")) {
+    for copy in entries(&root().join("crates/inventory/inventories")) {
         let shipped = Path::new("inventories").join(copy.file_name().unwrap());
         assert_eq!(read(&copy), read(&shipped), "{}", shipped.display());
     }

@@ -1,16 +1,14 @@
-//! The planning layer of k3sup-rs: [`inventory`] and [`playbook`] → [`template`] → [`modules`] →
-//! [`plan`].
+//! The planning layer of k3sup-rs: [`playbook`] → [`modules`] → [`plan`].
 //!
 //! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
 //!
 //! This crate never connects to a host, reads a clock or generates random numbers.
 
-pub mod config;
-mod fnmatch;
-mod ini;
-pub mod inventory;
 pub mod modules;
-pub mod pattern;
 pub mod plan;
 pub mod playbook;
-pub mod template;
+
+pub use k3sup_rs_inventory as inventory;
+pub use k3sup_rs_inventory::config;
+pub use k3sup_rs_template as template;
+pub use k3sup_rs_template::pattern;

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::yaml::{self, SourceDiagnostic};
 use k3sup_rs_node::node::config::{AgentConfig, ConfigValues, NodeCommand, ServerConfig, file};
+use k3sup_rs_protocol::layout::Role;
 
 /// The settings that `up` always writes, and what to do instead of giving them in `config`.
 const MANAGED: [(&str, &str); 4] = [

@@ -4,19 +4,19 @@
 use std::path::Path;
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::view::{ClusterView, DiskView};
 use k3sup_rs_core::error::chain;
 use k3sup_rs_node::node::client;
+use k3sup_rs_protocol::HostError;
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::view::{ClusterView, DiskView};
 use k3sup_rs_store::rpc::client::{TlsFiles, connect};
 
-/// Handles [`k3sup_rs_cluster::protocol::Read::Disk`]. Blocks the thread.
+/// Handles [`k3sup_rs_protocol::Read::Disk`]. Blocks the thread.
 pub fn disk(data_dir: &str) -> HostResult<Option<DiskView>> {
     client::disk_view(Path::new(data_dir)).map_err(|error| HostError::io("read", data_dir, &error))
 }
 
-/// Handles [`k3sup_rs_cluster::protocol::Read::LogEnd`]. Blocks the thread.
+/// Handles [`k3sup_rs_protocol::Read::LogEnd`]. Blocks the thread.
 pub fn log_end(data_dir: &str) -> HostResult<Option<k3sup_rs_cluster::restore::LogEnd>> {
     let data = k3sup_rs_node::node::identity::DataDir::new(data_dir);
     let to_host_error = |error: std::io::Error| HostError::io("read the log of", data_dir, &error);
@@ -34,7 +34,7 @@ pub fn tls_files(data_dir: &str) -> TlsFiles {
     }
 }
 
-/// Handles [`k3sup_rs_cluster::protocol::Read::StoreHash`].
+/// Handles [`k3sup_rs_protocol::Read::StoreHash`].
 pub async fn store_hash(data_dir: &str, endpoint: &str, revision: i64) -> HostResult<(i64, u32)> {
     let to_host_error = |reason: String| {
         HostError::other(format!("cannot get the store hash from {endpoint}: {reason}"))
@@ -46,7 +46,7 @@ pub async fn store_hash(data_dir: &str, endpoint: &str, revision: i64) -> HostRe
     }
 }
 
-/// Handles [`k3sup_rs_cluster::protocol::Read::Cluster`].
+/// Handles [`k3sup_rs_protocol::Read::Cluster`].
 pub async fn view(data_dir: &str, supervisor: &str) -> HostResult<Option<Box<ClusterView>>> {
     match client::host_view(Path::new(data_dir), supervisor).await {
         Ok(view) => Ok(view.map(Box::new)),
@@ -54,27 +54,27 @@ pub async fn view(data_dir: &str, supervisor: &str) -> HostResult<Option<Box<Clu
     }
 }
 
-/// Handles [`k3sup_rs_cluster::protocol::Read::Ready`].
+/// Handles [`k3sup_rs_protocol::Read::Ready`].
 pub async fn ready(data_dir: &str, supervisor: &str, timeout_ms: u64) -> Result<(), String> {
     client::wait_until_ready(Path::new(data_dir), supervisor, Duration::from_millis(timeout_ms))
         .await
 }
 
-/// Applies [`k3sup_rs_cluster::protocol::Change::RemoveMember`].
+/// Applies [`k3sup_rs_protocol::Change::RemoveMember`].
 pub async fn remove_member(data_dir: &str, supervisor: &str, id: &str) -> HostResult<()> {
     client::remove_member(Path::new(data_dir), supervisor, id)
         .await
         .map_err(|error| HostError::other(format!("cannot remove member {id}: {}", chain(&error))))
 }
 
-/// Applies [`k3sup_rs_cluster::protocol::Change::HandOver`].
+/// Applies [`k3sup_rs_protocol::Change::HandOver`].
 pub async fn hand_over(data_dir: &str, supervisor: &str) -> HostResult<()> {
     client::transfer_leadership(Path::new(data_dir), supervisor).await.map_err(|error| {
         HostError::other(format!("cannot transfer leadership to another server: {}", chain(&error)))
     })
 }
 
-/// Applies [`k3sup_rs_cluster::protocol::Change::ForgetNode`].
+/// Applies [`k3sup_rs_protocol::Change::ForgetNode`].
 pub async fn forget_node(data_dir: &str, supervisor: &str, name: &str) -> HostResult<()> {
     client::delete_node(Path::new(data_dir), supervisor, name)
         .await

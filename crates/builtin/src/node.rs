@@ -1,8 +1,5 @@
 //! The listeners of a built-in node, and the reads that observe it.
 
-use k3sup_rs_ansible::template::{Engine, Vars};
-use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{HttpRequest, MeasureRequest, MetricsSource, Read};
 use k3sup_rs_core::address::authority;
 use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, AGENT_LB_PORT, CLIENT_PORT, PEER_PORT};
 use k3sup_rs_core::pki::token::SERVER_USER;
@@ -10,6 +7,9 @@ use k3sup_rs_core::secret::Secret;
 use k3sup_rs_distribution::NodeReads;
 use k3sup_rs_distribution::settings::{eval_host_var, server_port};
 use k3sup_rs_node::node::http::basic;
+use k3sup_rs_protocol::layout::{Layout, Role};
+use k3sup_rs_protocol::{HttpRequest, MeasureRequest, MetricsSource, Read};
+use k3sup_rs_template::{Engine, Vars};
 
 /// Builds the reads that observe a built-in node.
 pub struct BuiltInReads<'a> {

@@ -4,9 +4,7 @@
 use std::future::ready;
 
 use futures::future::LocalBoxFuture;
-use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::checks::RequiredPort;
-use k3sup_rs_cluster::layout::{K3sNode, Role, ServerComponents};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::limits::API_SERVER_PORT;
 use k3sup_rs_core::pki::token::derive_agent_password;
@@ -18,6 +16,8 @@ use k3sup_rs_distribution::{
 };
 use k3sup_rs_node::node::config::Registries;
 use k3sup_rs_node::node::config::etcd::critical_mismatches;
+use k3sup_rs_protocol::layout::{K3sNode, Role, ServerComponents};
+use k3sup_rs_template::{Engine, Vars};
 use serde_json::Value as Json;
 
 use crate::{config_check, kubernetes, node};

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use k3sup_rs_ansible::template::{Engine, TemplateError, Var, Vars};
+use k3sup_rs_template::{Engine, TemplateError, Var, Vars};
 use serde_json::{Value as Json, json};
 
 /// The variables of k3s-ansible from which `config` is derived.

@@ -1,9 +1,9 @@
 //! Describes one node, and the reads that observe it.
 
-use k3sup_rs_ansible::template::{Engine, Vars};
-use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{Facts, KubernetesApi, MeasureRequest, MetricsSource, Read};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::layout::{Layout, Role};
+use k3sup_rs_protocol::{Facts, KubernetesApi, MeasureRequest, MetricsSource, Read};
+use k3sup_rs_template::{Engine, Vars};
 
 /// The inventory variables and facts that determine where a node listens and what it is called.
 #[derive(Clone, Copy)]

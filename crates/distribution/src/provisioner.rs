@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use futures::future::LocalBoxFuture;
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::checks::RequiredPort;
-use k3sup_rs_cluster::layout::{K3sNode, Role, ServerComponents};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml::{self, SourceDiagnostic};
+use k3sup_rs_protocol::layout::{K3sNode, Role, ServerComponents};
+use k3sup_rs_template::{Engine, Var, Vars};
 
 use crate::{Files, KubernetesNode, NodeInputs, RunState};
 

@@ -1,12 +1,12 @@
 //! A distribution's access to a playbook run.
 
 use futures::future::LocalBoxFuture;
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
-use k3sup_rs_cluster::layout::{K3sNode, Layout, Role};
-use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult};
 use k3sup_rs_cluster::safety::SafetyFinding;
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_protocol::layout::{K3sNode, Layout, Role};
+use k3sup_rs_protocol::view::ClusterView;
+use k3sup_rs_protocol::{Facts, Read, ReadResult};
+use k3sup_rs_template::{Engine, Var, Vars};
 
 /// One host of a run.
 #[derive(Clone, Copy)]

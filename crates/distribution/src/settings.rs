@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::virtual_ip::parse_address;
 use k3sup_rs_core::address::authority;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
+use k3sup_rs_template::{Engine, Vars};
 use serde_json::{Value as Json, json};
 
 use crate::network::NodeNetwork;

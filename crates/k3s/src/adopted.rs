@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_cluster::k3s::flags::{self, K3sFlag, K3sFlagType};
-use k3sup_rs_cluster::k3s::installed::{K3sInstallation, as_config};
-use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_protocol::k3s::flags::{self, K3sFlag, K3sFlagType};
+use k3sup_rs_protocol::k3s::installed::{K3sInstallation, as_config};
+use k3sup_rs_protocol::layout::Role;
 use serde_json::{Map, Value as Json, json};
 
 /// Settings that the inventory expresses through other variables, or that each run decides.

@@ -4,9 +4,9 @@
 
 use std::net::IpAddr;
 
-use k3sup_rs_cluster::k3s::flags::{self, K3sFlagType};
 use k3sup_rs_core::duration;
 use k3sup_rs_core::yaml::{self, Entry, Node, SourceDiagnostic, Value};
+use k3sup_rs_protocol::k3s::flags::{self, K3sFlagType};
 
 /// Checks `config.yaml` and its drop-ins, given as path and content.
 pub(crate) fn check(files: &[(&str, &str)]) -> Result<(), String> {

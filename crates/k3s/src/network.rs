@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::{HostPreparation, RunState};
+use k3sup_rs_protocol::Facts;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_template::Var;
 use serde_json::{Map, Value as Json};
 
 /// Sets each host's `k3sup_network`: defaults for its `config`, which are empty with one network.

@@ -1,18 +1,18 @@
 //! The name, components and listeners of a K3s node, and the reads that observe it.
 
-use k3sup_rs_ansible::inventory::{GIVEN_NODE_NAME, can_name_node, is_named_by_hostname};
-use k3sup_rs_ansible::template::{Engine, Vars};
-use k3sup_rs_cluster::k3s::flags;
-use k3sup_rs_cluster::layout::{
-    Distribution, K3sNode, Layout, Role, ServerComponents, external_installation,
-};
-use k3sup_rs_cluster::protocol::{Facts, MeasureRequest, MetricsSource, Read};
 use k3sup_rs_core::limits::{
     AGENT_LB_PORT, CLIENT_PORT, K3S_METRICS_PORT, KUBELET_PORT, PEER_PORT,
 };
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_distribution::settings::{eval_host_var, server_port};
 use k3sup_rs_distribution::{NodeInputs, NodeReads};
+use k3sup_rs_inventory::{GIVEN_NODE_NAME, can_name_node, is_named_by_hostname};
+use k3sup_rs_protocol::k3s::flags;
+use k3sup_rs_protocol::layout::{
+    Distribution, K3sNode, Layout, Role, ServerComponents, external_installation,
+};
+use k3sup_rs_protocol::{Facts, MeasureRequest, MetricsSource, Read};
+use k3sup_rs_template::{Engine, Vars};
 use serde_json::{Value as Json, json};
 
 /// Builds the reads that observe a K3s node.
@@ -148,8 +148,8 @@ pub(crate) fn k3s_listeners(
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_ansible::template::Var;
-    use k3sup_rs_cluster::k3s::installed::K3sInstallation;
+    use k3sup_rs_protocol::k3s::installed::K3sInstallation;
+    use k3sup_rs_template::Var;
 
     use super::*;
 

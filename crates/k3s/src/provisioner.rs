@@ -1,12 +1,9 @@
 //! K3s's implementation of the playbook runner's interface.
 
 use futures::future::LocalBoxFuture;
-use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::checks::RequiredPort;
 use k3sup_rs_cluster::k3s::diagnose::{diagnose, log_excerpt};
-use k3sup_rs_cluster::k3s::installed::DERIVED_PREFIX;
 use k3sup_rs_cluster::k3s::log::SEARCHED_LINES;
-use k3sup_rs_cluster::layout::{K3sNode, Role, ServerComponents};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::token::derive_agent_password;
 use k3sup_rs_core::secret::Secret;
@@ -14,6 +11,9 @@ use k3sup_rs_distribution::{
     Files, FirewallNeeds, KubernetesNode, NodeInputs, Preparation, Provisioner, RunState,
     SettingLookup,
 };
+use k3sup_rs_protocol::k3s::installed::DERIVED_PREFIX;
+use k3sup_rs_protocol::layout::{K3sNode, Role, ServerComponents};
+use k3sup_rs_template::{Engine, Vars};
 
 use crate::prepare::ReleasePlanner;
 use crate::{config_check, network, node};

@@ -3,8 +3,8 @@
 //! The reset must run with the settings of the service: with another `--data-dir` it resets the wrong directory, and
 //! with another `--node-ip` the member gets an address that the service then rejects.
 
-use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::k3s::installed::K3sInstallation;
 
 /// The token that a reset uses instead of the service's.
 #[derive(Clone, Copy, Debug)]

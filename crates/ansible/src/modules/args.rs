@@ -1,7 +1,7 @@
 //! Argument types that several modules share.
 
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::{Change, PathFacts, PathKind};
+use k3sup_rs_protocol::layout::K3sNode;
+use k3sup_rs_protocol::{Change, PathFacts, PathKind};
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Map, Value as Json};
 

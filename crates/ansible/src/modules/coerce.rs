@@ -21,7 +21,7 @@ impl CoercingDeserializer {
             Json::String(text) => text,
             Json::Number(number) => number.to_string(),
             Json::Null => String::new(),
-            other => crate::template::python_text(&other),
+            other => k3sup_rs_template::python_text(&other),
         }
     }
 

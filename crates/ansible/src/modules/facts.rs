@@ -11,10 +11,9 @@ pub(super) mod subsets;
 use std::net::{IpAddr, Ipv4Addr};
 
 use chrono::{DateTime, FixedOffset, Utc};
-use k3sup_rs_cluster::protocol::{Facts, MachineFacts, Nic, NicAddress};
+use k3sup_rs_protocol::{Facts, MachineFacts, Nic, NicAddress};
+use k3sup_rs_template::ini::{self, Content};
 use serde_json::{Map, Value as Json, json};
-
-use crate::ini::{self, Content};
 
 /// Converts `facts` to variables. Data from a host is untrusted: strings are sanitized and invalid
 /// addresses are dropped.
@@ -209,7 +208,7 @@ fn ini_sections(text: &str) -> Json {
     sections.into_iter().collect()
 }
 
-fn mount(mount: &k3sup_rs_cluster::protocol::Mount) -> Json {
+fn mount(mount: &k3sup_rs_protocol::Mount) -> Json {
     json!({
         "mount": plain_text(&mount.path),
         "device": plain_text(&mount.device),

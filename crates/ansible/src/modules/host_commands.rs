@@ -1,6 +1,6 @@
 //! Helpers for the commands that modules run on a host, as queries or as changes.
 
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Output, Read};
+use k3sup_rs_protocol::{Change, ChangeResult, CommandSpec, Output, Read};
 use serde_json::{Map, Value as Json};
 
 use super::files::paths::observe_path;

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::{
     Facts, HostError, Output, PackageFacts, PathFacts, PathKind, Read, ReadResult, ServiceFacts,
     UserFacts,
 };

@@ -1,7 +1,7 @@
 //! A simulated host for the tests of modules.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::{
     Change, ChangeResult, CommandSpec, Facts, FileContent, HostHttpResponse, Output, PackageFacts,
     PathFacts, PathKind, Read, ReadResult, ServiceFacts, UserFacts,
 };

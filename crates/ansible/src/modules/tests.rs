@@ -1,10 +1,10 @@
 use std::assert_matches;
 
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::view::{ClusterView, MemberView};
+use k3sup_rs_protocol::{
     Change, FileContent, PackageAction, PackageFacts, PathFacts, PathKind, Read, ReadResult,
     ServiceAction, ServiceFacts,
 };
-use k3sup_rs_cluster::view::{ClusterView, MemberView};
 use serde_json::{Value as Json, json};
 
 use super::*;
@@ -177,7 +177,7 @@ fn the_diff_of_a_private_file_shows_only_what_the_task_supplies() {
 fn a_package_that_another_provides_is_neither_installed_nor_removed() {
     for state in ["present", "absent"] {
         let plan = plan_with("package", &input(json!({ "name": ["awk"], "state": state })), |_| {
-            let installed = vec![k3sup_rs_cluster::protocol::provided_package("awk")];
+            let installed = vec![k3sup_rs_protocol::provided_package("awk")];
             ReadResult::Packages(PackageFacts { manager: Some("apt".into()), installed })
         });
         assert!(plan.unwrap().changes.is_empty(), "{state}");
@@ -331,8 +331,7 @@ fn os_family_names_match_ansible() {
         ("flatcar", "coreos", "Flatcar"),
     ] {
         let (os_id, os_like) = (id.to_owned(), like.to_owned());
-        let facts =
-            facts(&k3sup_rs_cluster::protocol::Facts { os_id, os_like, ..Default::default() });
+        let facts = facts(&k3sup_rs_protocol::Facts { os_id, os_like, ..Default::default() });
         assert_eq!(facts["ansible_os_family"], expected, "{id}");
     }
 }
@@ -341,7 +340,8 @@ fn os_family_names_match_ansible() {
 fn selinux_facts_match_ansible() {
     let selinux_fact = |selinux: &str| {
         let selinux = selinux.to_owned();
-        facts(&k3sup_rs_cluster::protocol::Facts { selinux, ..Default::default() })["ansible_selinux"].clone()
+        facts(&k3sup_rs_protocol::Facts { selinux, ..Default::default() })["ansible_selinux"]
+            .clone()
     };
     assert_eq!(selinux_fact(""), json!({ "status": "disabled" }));
     assert_eq!(selinux_fact("enforcing"), json!({ "status": "enabled", "mode": "enforcing" }));
@@ -349,7 +349,7 @@ fn selinux_facts_match_ansible() {
 
 #[test]
 fn hostile_facts_are_sanitized() {
-    let facts = facts(&k3sup_rs_cluster::protocol::Facts {
+    let facts = facts(&k3sup_rs_protocol::Facts {
         hostname: "a\x1b[31m;rm -rf {{ x }}".into(),
         addresses: vec!["10.0.0.1".into(), "$(reboot)".into(), "fe80::1".into()],
         default_address: Some("; ls".into()),
@@ -362,7 +362,7 @@ fn hostile_facts_are_sanitized() {
 
 #[test]
 fn a_token_is_given_to_k3s_only_when_the_cluster_has_another() {
-    use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
+    use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
 
     let with = |value: &str, role: Role| {
         let node = Layout::new(Distribution::K3s, role, None).k3s_node(role, "s1");

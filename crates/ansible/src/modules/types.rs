@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, Read};
+use k3sup_rs_protocol::{Change, ChangeResult, Read};
+use k3sup_rs_template::Trust;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
@@ -13,7 +14,6 @@ use super::diff::Diff;
 pub use super::host_state::HostState;
 pub(super) use super::host_state::{digest_read, path_read, unexpected_response};
 pub use super::wait_condition::{Wait, WaitCondition};
-use crate::template::Trust;
 
 /// The definition of a module, an entry of the module table.
 #[derive(Debug)]

@@ -2,13 +2,13 @@
 
 use std::net::IpAddr;
 
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::rolling;
+use k3sup_rs_protocol::{Read, ReadResult};
+use k3sup_rs_template::pattern::{Pattern, RegexFlags};
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
 
 use super::host_commands::text;
-use crate::pattern::{Pattern, RegexFlags};
 
 /// A condition to wait for, with its polling settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

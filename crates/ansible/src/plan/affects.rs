@@ -1,6 +1,6 @@
 //! Determines which observations a change invalidates.
 
-use k3sup_rs_cluster::protocol::{Change, Read};
+use k3sup_rs_protocol::{Change, Read};
 
 /// Returns whether `change` may alter the result of `read`. Errs on the side of true.
 pub fn affects(change: &Change, read: &Read) -> bool {

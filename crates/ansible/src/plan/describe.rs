@@ -1,6 +1,6 @@
 //! Human-readable descriptions of changes, without secrets.
 
-use k3sup_rs_cluster::protocol::{ApiAction, Change, FileContent, PackageAction};
+use k3sup_rs_protocol::{ApiAction, Change, FileContent, PackageAction};
 
 /// Describes `change` as a verb phrase that can follow "would".
 pub fn describe(change: &Change) -> String {

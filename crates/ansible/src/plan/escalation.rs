@@ -1,20 +1,6 @@
 //! The settings of privilege escalation that a playbook can change.
 
-use crate::template::{Engine, Vars, plain_text};
-
-/// The variables that configure privilege escalation, besides the common connection variables.
-pub const BECOME_VARIABLES: [&str; 10] = [
-    "ansible_become_exe",
-    "ansible_become_flags",
-    "ansible_su_exe",
-    "ansible_su_flags",
-    "ansible_su_pass",
-    "ansible_su_user",
-    "ansible_sudo_exe",
-    "ansible_sudo_flags",
-    "ansible_sudo_pass",
-    "ansible_sudo_user",
-];
+use k3sup_rs_template::{Engine, Vars, plain_text};
 
 /// Checks that `method` is a supported value of `become_method`.
 ///

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use k3sup_rs_template::{Engine, ErrorKind, OMIT, TemplateError, Trust, Vars, tagged_unsafe};
 use serde_json::{Map, Value as Json};
 
 use crate::playbook::{Setting, SpannedText};
-use crate::template::{Engine, ErrorKind, OMIT, TemplateError, Trust, Vars, tagged_unsafe};
 
 /// A type that a keyword's template can evaluate to.
 pub trait KeywordValue: Copy {

@@ -1,8 +1,9 @@
 //! Variables that a host must not set.
 
-use crate::inventory::CONNECTION_VARIABLES;
+use k3sup_rs_inventory::CONNECTION_VARIABLES;
+use k3sup_rs_template::{ErrorKind, TemplateError};
+
 use crate::modules::ModuleSpec;
-use crate::template::{ErrorKind, TemplateError};
 
 /// Variables that identify a host or determine where the control node looks for files.
 const ENGINE_VARIABLES: [&str; 17] = [

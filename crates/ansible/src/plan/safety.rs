@@ -3,10 +3,10 @@
 //! The check is inherently racy, because a server may fail a moment later. It is repeated before
 //! each step with a fresh view of the cluster.
 
-use k3sup_rs_cluster::protocol::{Change, ServiceAction};
 use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule, may_stop, node_of};
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::quorum::quorum;
+use k3sup_rs_protocol::view::ClusterView;
+use k3sup_rs_protocol::{Change, ServiceAction};
 
 use crate::modules::is_reboot;
 

@@ -1,6 +1,9 @@
 //! Turns a playbook task and the observed state of a host into a planned task.
 
-use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_protocol::Change;
+use k3sup_rs_template::{
+    Engine, ErrorKind, EvaluatedValue, TemplateError, Trust, Vars, plain_text, unsafe_content,
+};
 use serde::Serialize;
 use serde_json::{Map, Value as Json, json};
 
@@ -9,9 +12,6 @@ use super::keywords;
 use super::restricted::{check_untrusted_name, is_restricted_variable};
 use crate::modules::{Diff, ModuleInput, ModulePlan, ModuleSpec, Wait};
 use crate::playbook::{SpannedText, Task, is_variable_name};
-use crate::template::{
-    Engine, ErrorKind, EvaluatedValue, TemplateError, Trust, Vars, plain_text, unsafe_content,
-};
 
 /// The argument in which the parser passes module defaults that can be merged only once
 /// templates are evaluated: a list of mappings and templates, the strongest first.
@@ -113,7 +113,7 @@ pub fn variable_name(
     }
     let (rendered, trust) = engine.evaluate_with_trust(&name.into(), vars)?;
     let rendered = plain_text(&rendered.value);
-    if rendered == crate::template::OMIT {
+    if rendered == k3sup_rs_template::OMIT {
         return Ok(None);
     }
     if !is_variable_name(&rendered)
@@ -148,7 +148,7 @@ pub fn prepare(
             engine.evaluate_with_trust(value, vars)
         };
         match rendered.and_then(|(evaluated, trust)| Ok((name?, evaluated, trust))) {
-            Ok((_, evaluated, _)) if evaluated.value == crate::template::OMIT => {}
+            Ok((_, evaluated, _)) if evaluated.value == k3sup_rs_template::OMIT => {}
             Ok((name, EvaluatedValue { value, secret }, trust)) => {
                 if secret {
                     input.secrets.insert(name.clone());
@@ -198,7 +198,7 @@ fn add_environment(
             items.into_iter().try_for_each(|item| add_environment(environment, item))
         }
         Json::Null => Ok(()),
-        Json::String(text) if text.is_empty() || text == crate::template::OMIT => Ok(()),
+        Json::String(text) if text.is_empty() || text == k3sup_rs_template::OMIT => Ok(()),
         _ => Err(invalid("`environment` must evaluate to a mapping")),
     }
 }

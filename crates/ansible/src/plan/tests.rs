@@ -1,6 +1,6 @@
-use k3sup_rs_cluster::protocol::{Change, FileContent, Read, SecretText, ServiceAction};
-use k3sup_rs_cluster::view::{ClusterView, MemberView};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::view::{ClusterView, MemberView};
+use k3sup_rs_protocol::{Change, FileContent, Read, SecretText, ServiceAction};
 
 use super::*;
 

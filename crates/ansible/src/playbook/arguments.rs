@@ -3,11 +3,11 @@
 mod conversion;
 mod relations;
 
+use k3sup_rs_template::{plain_text, tagged_unsafe};
 use serde_json::{Map, Value as Json};
 
 use self::conversion::convert;
 use super::value::has_template;
-use crate::template::{plain_text, tagged_unsafe};
 
 /// Returns a message for each way in which `provided` violates the options in `spec`.
 pub fn check_arguments(spec: &Json, provided: &Json) -> Vec<String> {

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use k3sup_rs_core::yaml::{Entry, Node, SourcePosition, Value, report};
+use k3sup_rs_template::plain_text;
 use serde_json::{Map, Value as Json};
 
 use super::inherited::Inherited;
@@ -18,7 +19,6 @@ use super::task::TaskParser;
 use super::types::{Block, DynamicInclude, IncludeSource, IncludedTasks, Task, TaskItem};
 use super::value::has_template;
 use super::{invocation, keys};
-use crate::template::plain_text;
 
 /// The maximum nesting depth of imports.
 const DEPTH_MAX: usize = 16;

@@ -4,14 +4,15 @@ mod loops;
 mod module_defaults;
 
 use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value, did_you_mean};
+use k3sup_rs_template::inline_args;
 pub(super) use module_defaults::ModuleDefaults;
 use serde_json::Value as Json;
 
 use super::deferred::ErrorOrigin;
+use super::keys;
 use super::task::TaskParser;
 use super::types::{SpannedText, Task};
 use super::value::{DiagnosticCollector, has_template, is_variable_name};
-use super::{inline_args, keys};
 use crate::modules::{self, ModuleSpec};
 use crate::plan::keywords::{mentions_variable, uses_variable};
 use crate::plan::{MODULE_DEFAULTS, RAW_PARAMS, check_become_method, missing_arguments};

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use k3sup_rs_template::Var;
 use serde_json::{Value as Json, json};
 use sha2::{Digest as _, Sha256};
-
-use crate::template::Var;
 
 /// A set of variables from one source.
 pub type VarLayer = BTreeMap<String, Var>;

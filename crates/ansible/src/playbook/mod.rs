@@ -12,7 +12,6 @@ mod deferred;
 mod handlers;
 mod include;
 mod inherited;
-pub(crate) mod inline_args;
 mod invocation;
 mod keys;
 mod location;

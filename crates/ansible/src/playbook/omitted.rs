@@ -3,10 +3,11 @@
 
 use std::borrow::Cow;
 
+use k3sup_rs_template::{Engine, OMIT, Vars};
+
 use super::inherited::Inherited;
 use super::types::{Setting, SpannedText};
 use super::value::has_template;
-use crate::template::{Engine, OMIT, Vars};
 
 /// A keyword's value, which may be a template.
 trait MaybeTemplate {

@@ -195,7 +195,7 @@ fn prompts(diagnostics: &mut DiagnosticCollector, entry: &Entry) -> Vec<VarsProm
         let salt_size = node.entry("salt_size").map(|entry| diagnostics.count(entry));
         let text = |key: &str| {
             let value = node.get(key).filter(|value| !value.is_null())?;
-            Some(crate::template::plain_text(&value.to_json()))
+            Some(k3sup_rs_template::plain_text(&value.to_json()))
         };
         let mut flag = |key: &str, default: bool| {
             let setting = node.entry(key).map(|entry| diagnostics.flag(entry));

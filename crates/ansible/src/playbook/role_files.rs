@@ -4,13 +4,13 @@ use std::path::{Component, Path};
 use std::sync::Arc;
 
 use k3sup_rs_core::yaml::{Node, SourceDiagnostic, SourcePosition};
+use k3sup_rs_inventory::{secret_variable, vars_text};
+use k3sup_rs_template::{LookupContext, Var, sops};
 use serde_json::{Map, Value as Json};
 
 use super::location::{VarLayer, absolute, directory, join};
 use super::source::SourceFile;
 use super::task::TaskParser;
-use crate::inventory::{secret_variable, sops, vars_text};
-use crate::template::{LookupContext, Var};
 
 /// The extensions of role files, in lookup order.
 const EXTENSIONS: [&str; 4] = [".yml", ".yaml", ".json", ""];

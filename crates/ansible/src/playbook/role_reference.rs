@@ -1,12 +1,12 @@
 //! A reference to a role, from a list of roles or from a task.
 
+use k3sup_rs_template::{OMIT, plain_text};
 use serde_json::{Map, Value as Json, json};
 
 use super::location::absolute;
 use super::types::Task;
 use super::value::has_template;
 use crate::plan::keywords::KeywordValue as _;
-use crate::template::{OMIT, plain_text};
 
 /// The way in which a play comes to run a role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

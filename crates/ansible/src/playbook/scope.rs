@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use k3sup_rs_core::yaml::{Entry, Node};
+use k3sup_rs_template::{Engine, LookupContext, Var, Vars, plain_text};
 use serde_json::{Value as Json, json};
 
 use super::invocation::ModuleDefaults;
@@ -10,7 +11,6 @@ use super::location::{VarLayer, absolute};
 use super::role_files::layer;
 use super::task::TaskParser;
 use super::value::has_template;
-use crate::template::{Engine, LookupContext, Var, Vars, plain_text};
 
 /// The modules that may create or rewrite a task file if they run on the control node.
 const WRITING_MODULES: [&str; 9] = [

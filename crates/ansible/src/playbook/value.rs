@@ -1,11 +1,11 @@
 //! Parses keyword values, reporting invalid ones as diagnostics.
 
 use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value, did_you_mean};
+use k3sup_rs_template::{Engine, TemplateError};
 use serde_json::{Map, Value as Json};
 
 use super::deferred::{DeferredError, ErrorOrigin};
 use super::types::{Setting, SpannedText};
-use crate::template::{Engine, TemplateError};
 
 /// Collects diagnostics. After an error, parsing continues with a harmless value, so that the user
 /// sees all errors at once.

@@ -8,14 +8,14 @@ mod versions;
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
-use k3sup_rs_cluster::protocol::{KubernetesApi, Read};
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_distribution::{HostPreparation, KubernetesNode, NodeInputs, Preparation, RunState};
 use k3sup_rs_node::node::config::ClusterNetwork;
+use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
+use k3sup_rs_protocol::{KubernetesApi, Read};
+use k3sup_rs_template::{Engine, Var, Vars};
 use serde_json::json;
 
 use self::release::{ReleaseResolver, ReleaseSettings};

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::RunState;
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_node::node::config::{ClusterNetwork, ConfigValues, ServerConfig};
+use k3sup_rs_template::{Engine, Vars};
 
 use super::{NodeSettings, bad_input};
 

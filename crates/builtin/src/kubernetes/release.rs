@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::template::{Engine, Vars};
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_distribution::release::{
     DownloadError, ReleaseDownloader, check_architecture, check_completeness, check_image_archives,
     check_once, expand_path, program_version,
 };
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_template::{Engine, Vars};
 use serde_json::{Value as Json, json};
 
 use super::versions::VersionChoice;

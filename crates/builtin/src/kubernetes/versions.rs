@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::ReadResult;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, Version, check_kubernetes_skew};
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::{RunHost, RunState};
+use k3sup_rs_protocol::ReadResult;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_template::Var;
 
 use super::{NodeSettings, VERSION, bad_input, current_release_read};
 

@@ -3,17 +3,17 @@
 use std::fs;
 use std::path::Path;
 
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_core::pki::successor::successor;
 use k3sup_rs_core::pki::{KeyPairPem, files};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_executor::files::rename;
+use k3sup_rs_protocol::HostError;
+use k3sup_rs_protocol::error::HostResult;
 
 /// The file name prefixes of K3s's CAs under `server/tls`.
 const KINDS: [&str; 5] = ["server", "client", "request-header", "etcd/peer", "etcd/server"];
 
-/// Applies [`k3sup_rs_cluster::protocol::Change::MakeK3sAuthorities`]. Blocks the thread.
+/// Applies [`k3sup_rs_protocol::Change::MakeK3sAuthorities`]. Blocks the thread.
 pub fn generate_cas(data_dir: &str, path: &str) -> HostResult<()> {
     let current_tls_dir = Path::new(data_dir).join("server/tls");
     let read = |name: &str| {

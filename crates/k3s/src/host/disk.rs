@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use k3sup_rs_cluster::fence::{K3S_RESET_MARKER_PATH, K3sMark};
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::view::{Datastore, DiskView};
 use k3sup_rs_core::pki::token;
+use k3sup_rs_protocol::HostError;
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::view::{Datastore, DiskView};
 use sha2::{Digest, Sha256};
 use x509_parser::pem::Pem;
 
@@ -19,7 +19,7 @@ const UNKNOWN_CLUSTER: &str = "unknown";
 /// disk.
 const CLUSTER_DIGITS: usize = 16;
 
-/// Handles [`k3sup_rs_cluster::protocol::Read::K3sDisk`]. Blocks the thread. Returns `None` if the server has
+/// Handles [`k3sup_rs_protocol::Read::K3sDisk`]. Blocks the thread. Returns `None` if the server has
 /// no local datastore. The member name is used as the member ID, because the real ID exists only in
 /// the store.
 pub fn disk(data_dir: &str) -> HostResult<Option<DiskView>> {

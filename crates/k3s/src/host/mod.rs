@@ -20,12 +20,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 pub use disk::disk;
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{HostError, ServiceAction};
 use k3sup_rs_cluster::restore::LogEnd;
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_kube::{Client, LocalTransport};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::layout::K3sNode;
+use k3sup_rs_protocol::view::ClusterView;
+use k3sup_rs_protocol::{HostError, ServiceAction};
 pub use removal::remove;
 use serde_json::Value as Json;
 pub use store::{kine_socket, tls_files as store_tls_files};
@@ -75,21 +75,21 @@ pub async fn wait_until_ready(node: &K3sNode, timeout_ms: u64) -> Result<(), Str
     }
 }
 
-/// Applies [`k3sup_rs_cluster::protocol::Change::HandOverK3s`].
+/// Applies [`k3sup_rs_protocol::Change::HandOverK3s`].
 pub async fn transfer_leadership(node: &K3sNode) -> HostResult<()> {
     store::transfer_leadership(&node.data_dir).await.map_err(|reason| {
         HostError::other(format!("cannot transfer leadership to another server: {reason}"))
     })
 }
 
-/// Handles [`k3sup_rs_cluster::protocol::Read::K3sLogEnd`]. Blocks the thread.
+/// Handles [`k3sup_rs_protocol::Read::K3sLogEnd`]. Blocks the thread.
 pub fn log_end(data_dir: &str) -> HostResult<Option<LogEnd>> {
     let to_host_error =
         |error: std::io::Error| HostError::io("read the etcd write-ahead log in", data_dir, &error);
     wal::log_end(std::path::Path::new(data_dir)).map_err(to_host_error)
 }
 
-/// Handles [`k3sup_rs_cluster::protocol::Read::K3sStoreHash`].
+/// Handles [`k3sup_rs_protocol::Read::K3sStoreHash`].
 pub async fn store_hash(data_dir: &str, revision: i64) -> HostResult<(i64, u32)> {
     let to_host_error =
         |reason: String| HostError::other(format!("cannot get the store hash: {reason}"));

@@ -4,8 +4,8 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_protocol::HostError;
+use k3sup_rs_protocol::error::HostResult;
 use k3sup_rs_store::store::bolt::{BoltError, Database};
 use serde_json::Value as Json;
 

@@ -7,12 +7,12 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::safety::node_of;
-use k3sup_rs_cluster::view::MemberView;
 use k3sup_rs_kube::start_deletion;
+use k3sup_rs_protocol::HostError;
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::layout::K3sNode;
+use k3sup_rs_protocol::view::MemberView;
 use serde_json::Value as Json;
 
 use super::{POLL_INTERVAL, all_nodes, api_get, client, fetch_view, store, view};

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use k3sup_rs_cluster::k3s::installed::{Files, K3sInstallation, find};
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_executor::installed_k3s::HostFiles;
+use k3sup_rs_protocol::HostError;
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::k3s::installed::{Files, K3sInstallation, find};
+use k3sup_rs_protocol::layout::K3sNode;
 
 /// Returns the installation of `node` with all effective settings: flags, environment,
 /// configuration file and all drop-ins. `lab_root` is the root directory of a simulated lab host,
@@ -40,7 +40,7 @@ impl Files for WithOwnDropIns {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
+    use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
 
     use super::*;
 

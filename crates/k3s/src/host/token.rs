@@ -9,13 +9,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use k3sup_rs_cluster::k3s::token::short_hash;
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_core::error::chain;
 use k3sup_rs_core::pki::token::SERVER_USER;
 use k3sup_rs_core::pki::{Token, tls};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::http::{Connector, basic};
+use k3sup_rs_protocol::HostError;
+use k3sup_rs_protocol::error::HostResult;
 use zeroize::Zeroizing;
 
 use super::store;
@@ -30,7 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// (`pkg/cli/token/token.go`).
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 
-/// Handles [`k3sup_rs_cluster::protocol::Read::K3sTokenHash`]. Reads the hash from the store or, if this
+/// Handles [`k3sup_rs_protocol::Read::K3sTokenHash`]. Reads the hash from the store or, if this
 /// server has no etcd, derives it from the token on disk.
 pub async fn hash(data_dir: &str) -> HostResult<String> {
     if !store::has_member(data_dir) {
@@ -55,7 +55,7 @@ pub async fn hash(data_dir: &str) -> HostResult<String> {
     }
 }
 
-/// Applies [`k3sup_rs_cluster::protocol::Change::RotateK3sToken`].
+/// Applies [`k3sup_rs_protocol::Change::RotateK3sToken`].
 pub async fn rotate(data_dir: &str, supervisor: &str, new_token: &Secret) -> HostResult<()> {
     send_rotation_request(data_dir, supervisor, new_token).await?;
     tokio::time::sleep(PROPAGATION_DELAY).await;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_cluster::safety::node_of;
-use k3sup_rs_cluster::view::{ClusterView, MemberView, NodeView};
 use k3sup_rs_core::address::bracketed;
+use k3sup_rs_protocol::layout::K3sNode;
+use k3sup_rs_protocol::view::{ClusterView, MemberView, NodeView};
 use k3sup_rs_store::rpc::pb::etcdserverpb::StatusResponse;
 use serde_json::Value as Json;
 use time::OffsetDateTime;
@@ -355,7 +355,7 @@ fn text<'a>(value: &'a Json, path: &str) -> &'a str {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
+    use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
     use serde_json::json;
 
     use super::*;

@@ -3,15 +3,15 @@
 //! The kubelet's `failCgroupV1` exists since Kubernetes 1.31 and is on by default since 1.35
 //! (KEP-5573).
 
-use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::checks::requirements::accepts_cgroup_v1;
-use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_distribution::{RunHost, RunState};
+use k3sup_rs_protocol::layout::Layout;
+use k3sup_rs_protocol::{CommandSpec, Read, ReadResult};
+use k3sup_rs_template::Var;
 
 use super::ReleasePlanner;
 

@@ -1,11 +1,11 @@
 //! Completes the inventory with the agents' token, the encryption of Secrets and the S3 folder.
 
-use k3sup_rs_ansible::template::{Var, Vars};
-use k3sup_rs_cluster::k3s::installed::{AgentToken, ClusterChoices};
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::{Preparation, RunHost, RunState};
+use k3sup_rs_protocol::k3s::installed::{AgentToken, ClusterChoices};
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_template::{Var, Vars};
 use serde_json::json;
 
 use super::{K3sHostSettings, value};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::k3s::installed::{K3sInstallation, Settings};
 use k3sup_rs_core::secret::is_secret_name;
+use k3sup_rs_protocol::k3s::installed::{K3sInstallation, Settings};
+use k3sup_rs_template::Var;
 use serde_json::json;
 
 /// The settings that are never compared: the run decides how a node finds and joins its cluster,

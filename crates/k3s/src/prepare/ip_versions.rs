@@ -1,9 +1,9 @@
 //! Refuses a node that lacks an address of an IP version that the pods have. K3s would exit at its
 //! start (`pkg/agent/run.go`).
 
-use k3sup_rs_cluster::layout::{Role, external_installation};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::RunState;
+use k3sup_rs_protocol::layout::{Role, external_installation};
 
 use super::{K3S, value};
 

@@ -13,14 +13,14 @@ mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
-use k3sup_rs_cluster::k3s::flags;
-use k3sup_rs_cluster::layout::{Distribution, Role, external_installation};
-use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_cluster::snapshots::endpoint;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::{HostPreparation, Preparation, RunState};
+use k3sup_rs_protocol::Facts;
+use k3sup_rs_protocol::k3s::flags;
+use k3sup_rs_protocol::layout::{Distribution, Role, external_installation};
+use k3sup_rs_template::{Engine, Var, Vars};
 use serde_json::{Map, Value as Json, json};
 use source::{K3sSourceResolver, SourceSettings};
 pub use source::{PinnedK3s, pinned_k3s, resolve_k3s_channel};

@@ -7,10 +7,10 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::{RunHost, RunState};
+use k3sup_rs_protocol::{ApiAnswer, ApiQuery, Read, ReadResult};
+use k3sup_rs_template::Var;
 use serde_json::Value as Json;
 
 /// The maximum size of K3s's configuration file.

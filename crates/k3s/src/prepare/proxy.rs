@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use k3sup_rs_cluster::k3s::installed::parse_environment;
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::{RunHost, RunState};
+use k3sup_rs_protocol::k3s::installed::parse_environment;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::{Read, ReadResult};
 use serde_json::Value as Json;
 
 use super::value;

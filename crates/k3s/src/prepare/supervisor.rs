@@ -1,11 +1,11 @@
 //! The address at which commands on a K3s server reach that server's supervisor.
 
-use k3sup_rs_ansible::template::{Engine, Vars};
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::settings::{eval_host_var, server_port, server_url};
+use k3sup_rs_protocol::Facts;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_template::{Engine, Vars};
 
 /// Returns the supervisor's `address:port` if it is not the node's address with the inventory's port.
 ///

@@ -2,15 +2,15 @@
 //! version unless the inventory pins another, and a new node gets the version of the others.
 //! Decisions are based on what the hosts report.
 
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore, Version, is_newer};
-use k3sup_rs_cluster::view::{Datastore, DiskView, NodeView};
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::{NodeReads as _, RunHost, RunState};
+use k3sup_rs_protocol::layout::{Layout, Role};
+use k3sup_rs_protocol::view::{Datastore, DiskView, NodeView};
+use k3sup_rs_protocol::{CommandSpec, Read, ReadResult};
+use k3sup_rs_template::Var;
 use serde_json::Value as Json;
 
 use super::source::{K3sSourceResolver, PinnedK3s};

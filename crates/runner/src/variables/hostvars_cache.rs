@@ -192,7 +192,9 @@ impl SharedHostInputs {
         let role = host.role.map(|role| ("role".to_owned(), Var::Plain(json!(role))));
         let role: Arc<VarLayer> = Arc::new(role.into_iter().collect());
         let outside = host.vars.outside().or(self.fleet.outside.as_ref());
-        let mut vars = Vars::for_host(host.name.as_str()).with_outside(outside.cloned());
+        let mut vars = Vars::for_host(host.name.as_str())
+            .with_outside(outside.cloned())
+            .with_defaults(k3sup_rs_ansible::inventory::variables::default_value);
         if self.is_user_defined && has_cluster {
             vars = vars.with(Arc::clone(&self.builtin_vars)).with(Arc::clone(&role));
         }

@@ -97,6 +97,7 @@ impl VarScope<'_> {
             }
         }
         vars.with_outside(host_vars.and_then(Vars::outside).cloned())
+            .with_defaults(k3sup_rs_ansible::inventory::variables::default_value)
             .with_hosts(Arc::clone(&self.hosts))
             .with_others(Some(Arc::clone(&self.others)))
     }

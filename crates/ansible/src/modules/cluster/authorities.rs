@@ -3,7 +3,7 @@
 //!
 //! The `false` passed to `HostState::path` means that no content hash is needed.
 
-use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_protocol::Change;
 use serde::Deserialize;
 
 use crate::modules::types::{

@@ -3,8 +3,8 @@
 //!
 //! The `true` passed to `path_read` and `HostState::path` requests the file's SHA-256 hash.
 
-use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_cluster::rolling::skew;
+use k3sup_rs_protocol::{CommandSpec, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

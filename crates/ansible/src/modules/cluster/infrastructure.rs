@@ -3,7 +3,7 @@
 //! The scheduler never moves a pod, so an application that starts before the other nodes have joined
 //! has all its replicas on the first server.
 
-use k3sup_rs_cluster::protocol::ManifestSet;
+use k3sup_rs_protocol::ManifestSet;
 use serde_json::Value as Json;
 
 const SYSTEM_NAMESPACE: &str = "kube-system";
@@ -44,7 +44,7 @@ fn is_application(object: &Json) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{ApiBody, Manifest};
+    use k3sup_rs_protocol::{ApiBody, Manifest};
     use serde_json::json;
 
     use super::*;

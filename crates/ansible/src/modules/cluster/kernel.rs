@@ -5,7 +5,7 @@ mod running;
 #[cfg(test)]
 mod tests;
 
-use k3sup_rs_cluster::protocol::{Change, Read};
+use k3sup_rs_protocol::{Change, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

@@ -1,6 +1,6 @@
 //! The access to the Kubernetes API that the `kube_*` modules share.
 
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::{
     ApiAction, ApiAnswer, ApiQuery, Change, KubernetesApi, ObjectChange, ObjectChangeKind, Read,
     ReadResult,
 };

@@ -3,10 +3,10 @@
 //! `state: started` records the node's workloads and drains it. `state: finished` undoes that
 //! cordon, and waits until the workloads have as many ready pods as before.
 
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_core::duration;
+use k3sup_rs_protocol::{
     ApiAction, ApiAnswer, ApiQuery, DrainOptions, Maintenance, MaintenancePlan,
 };
-use k3sup_rs_core::duration;
 use serde::Deserialize;
 
 use super::kube_api::Api;

@@ -1,6 +1,6 @@
 //! The `kube_manifests` module: makes the cluster's objects equal to the inventory's manifests.
 
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::{
     ApiAction, ApiAnswer, ApiQuery, ChangeResult, ManifestSet, ObjectChange, ObjectChangeKind,
 };
 use serde::Deserialize;

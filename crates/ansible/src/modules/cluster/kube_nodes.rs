@@ -1,7 +1,7 @@
 //! The `kube_nodes` module: sets the labels and taints that the inventory gives nodes, or waits
 //! until nodes are Ready.
 
-use k3sup_rs_cluster::protocol::{ApiAction, ApiQuery, NodeMetadata, ObjectChange};
+use k3sup_rs_protocol::{ApiAction, ApiQuery, NodeMetadata, ObjectChange};
 use serde::Deserialize;
 
 use super::kube_api::{Api, describe_changes};
@@ -79,7 +79,7 @@ fn removals(change: &ObjectChange) -> String {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{ApiAnswer, Change, ObjectChangeKind, ReadResult};
+    use k3sup_rs_protocol::{ApiAnswer, Change, ObjectChangeKind, ReadResult};
     use serde_json::json;
 
     use super::*;

@@ -1,6 +1,6 @@
 //! The `kube_object` module: stores or deletes the object at a path of the Kubernetes API.
 
-use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiBody, ApiQuery};
+use k3sup_rs_protocol::{ApiAction, ApiAnswer, ApiBody, ApiQuery};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

@@ -1,7 +1,7 @@
 //! Applies SELinux labels and file system attributes. All modules that create files accept these
 //! arguments, and the changes are appended to their plans.
 
-use k3sup_rs_cluster::protocol::{Change, FileContent};
+use k3sup_rs_protocol::{Change, FileContent};
 
 use crate::modules::args::{flag, text};
 use crate::modules::host_commands::run;
@@ -145,7 +145,7 @@ fn attributes_match(current: &str, wanted: &str) -> bool {
 mod tests {
     use std::assert_matches;
 
-    use k3sup_rs_cluster::protocol::{Facts, Output, PathFacts, PathKind, Read, ReadResult};
+    use k3sup_rs_protocol::{Facts, Output, PathFacts, PathKind, Read, ReadResult};
     use serde_json::json;
 
     use super::*;

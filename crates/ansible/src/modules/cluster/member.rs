@@ -4,10 +4,10 @@
 //! The store is the cluster's etcd-compatible datastore, and `supervisor` is the `address:port` of
 //! the supervisor API on the host's node.
 
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::{Change, Read, ReadResult};
 use k3sup_rs_cluster::rolling;
-use k3sup_rs_cluster::view::{ClusterView, MemberView};
+use k3sup_rs_protocol::layout::K3sNode;
+use k3sup_rs_protocol::view::{ClusterView, MemberView};
+use k3sup_rs_protocol::{Change, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

@@ -3,9 +3,7 @@
 //! The result has `failures` and `inconclusive`, each a mapping of node names to reasons. The task
 //! itself does not fail, so that a playbook can fail the affected hosts.
 
-use k3sup_rs_cluster::protocol::{
-    ApiAction, ApiAnswer, ApiQuery, ChangeResult, PodProbe, ReadResult,
-};
+use k3sup_rs_protocol::{ApiAction, ApiAnswer, ApiQuery, ChangeResult, PodProbe, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

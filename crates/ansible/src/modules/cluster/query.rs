@@ -3,7 +3,7 @@
 //! Unlike `command`, it is a read. It travels with the other reads, takes no lock, and leaves the
 //! observations of the host valid.
 
-use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -43,7 +43,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{Output, ReadResult};
+    use k3sup_rs_protocol::{Output, ReadResult};
     use serde_json::json;
 
     use super::*;

@@ -3,8 +3,8 @@
 //! `supervisor` is the `address:port` of the node's supervisor API, or of an agent's health
 //! endpoint.
 
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_protocol::Read;
+use k3sup_rs_protocol::layout::K3sNode;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

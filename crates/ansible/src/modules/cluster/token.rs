@@ -1,10 +1,10 @@
 //! The `token` module: sets the token of a K3s cluster.
 
 use k3sup_rs_cluster::k3s::token::{check_new, short_hash};
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::{Change, Read, ReadResult, SecretText};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::layout::K3sNode;
+use k3sup_rs_protocol::{Change, Read, ReadResult, SecretText};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

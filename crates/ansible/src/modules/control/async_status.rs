@@ -1,7 +1,7 @@
 //! The `async_status` module, which reports the status of a background job, and the wrapper that
 //! starts such jobs.
 
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Read, ReadResult};
+use k3sup_rs_protocol::{Change, CommandSpec, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

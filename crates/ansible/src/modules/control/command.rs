@@ -5,7 +5,7 @@
 //! line through its standard input instead.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Output, Read, ReadResult};
+use k3sup_rs_protocol::{Change, ChangeResult, CommandSpec, Output, Read, ReadResult};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value as Json};
 

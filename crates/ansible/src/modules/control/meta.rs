@@ -1,6 +1,6 @@
 //! The `meta` and `pause` modules, which control the flow of a play.
 
-use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_protocol::Read;
 use serde::Deserialize;
 
 use crate::modules::types::{

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, FileContent, Output, Read};
+use k3sup_rs_protocol::{Change, ChangeResult, CommandSpec, FileContent, Output, Read};
+use k3sup_rs_template::plain_text;
 use parking_lot::Mutex;
 use serde_json::{Map, Value as Json, json};
 
@@ -18,7 +19,6 @@ use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, PythonModule, module_spec, no_reads,
     path_read,
 };
-use crate::template::plain_text;
 
 /// The timeout of a module in milliseconds (one day).
 const TIMEOUT_MS: u64 = 24 * 3600 * 1000;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 
-use k3sup_rs_cluster::protocol::Facts;
+use k3sup_rs_protocol::Facts;
 use serde_json::{Map, Value as Json, json};
 
 use super::{

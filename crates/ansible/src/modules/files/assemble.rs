@@ -1,7 +1,8 @@
 //! The `assemble` module: concatenates the fragments in a directory into one file, in name order.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{PathKind, Read, ReadResult};
+use k3sup_rs_protocol::{PathKind, Read, ReadResult};
+use k3sup_rs_template::pattern::{Pattern, RegexFlags};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -15,7 +16,6 @@ use crate::modules::types::{
     HostState, LocalContent, LocalTree, ModuleInput, ModulePlan, ModuleSpec, PlanError,
     module_spec, path_read,
 };
-use crate::pattern::{Pattern, RegexFlags};
 
 /// The options for listing the fragments on the host.
 const FRAGMENTS: Walk = Walk { depth: 1, follow: true, hash: false };

@@ -1,5 +1,6 @@
 //! The `blockinfile` module: manages a block of lines between two markers in a file.
 
+use k3sup_rs_template::pattern::{Pattern, RegexFlags};
 use serde::Deserialize;
 
 use super::edit::{self, EditArgs, EditableFile, ensure_final_newline, lines};
@@ -7,7 +8,6 @@ use crate::modules::args::{State, file_keys};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
-use crate::pattern::{Pattern, RegexFlags};
 
 pub(crate) static BLOCKINFILE: ModuleSpec = module_spec(
     "blockinfile",

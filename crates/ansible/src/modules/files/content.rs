@@ -6,10 +6,8 @@
 
 use bytes::Bytes;
 use k3sup_rs_cluster::logs::is_credential_file;
-use k3sup_rs_cluster::protocol::{
-    Change, FileContent, PathFacts, PathKind, Read, ReadResult, SecretText,
-};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::{Change, FileContent, PathFacts, PathKind, Read, ReadResult, SecretText};
 use sha1::Digest as _;
 
 use crate::modules::args::Attributes;

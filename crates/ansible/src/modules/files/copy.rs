@@ -7,7 +7,8 @@
 //! The argument of `Mode::apply` tells whether the path is a directory.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{PathKind, Read};
+use k3sup_rs_protocol::{PathKind, Read};
+use k3sup_rs_template::plain_text;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -21,7 +22,6 @@ use crate::modules::args::{Attributes, file_keys, flag, text};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
 };
-use crate::template::plain_text;
 
 pub(crate) static COPY: ModuleSpec = ModuleSpec {
     conclude: conclude_path,

@@ -7,8 +7,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{PathKind, Read, ReadResult};
 use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
+use k3sup_rs_protocol::{PathKind, Read, ReadResult};
+use k3sup_rs_template::Encoding;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
@@ -20,7 +21,6 @@ use crate::modules::diff::{Diff, DiffSide};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, PlanError, path_read, unexpected_response,
 };
-use crate::template::Encoding;
 
 /// The start of the private-use characters that stand for the bytes of a file that are not UTF-8.
 const ESCAPED_BYTES: u32 = 0x10_FF00;

@@ -2,7 +2,7 @@
 //!
 //! The `true` passed to `path_read` and `resolve_links` requests the file's SHA-256 hash.
 
-use k3sup_rs_cluster::protocol::{PathKind, Read};
+use k3sup_rs_protocol::{PathKind, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -98,7 +98,7 @@ fn destination(args: &Args, host: &str, src: &str) -> Result<String, PlanError> 
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::ReadResult;
+    use k3sup_rs_protocol::ReadResult;
     use serde_json::json;
 
     use crate::modules::tests::{file_facts, input, plan_with};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_cluster::protocol::{Change, FileContent, PathFacts, PathKind, Read};
+use k3sup_rs_protocol::{Change, FileContent, PathFacts, PathKind, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 

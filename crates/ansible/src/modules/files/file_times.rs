@@ -1,7 +1,7 @@
 //! The access and modification times that the `file` module sets.
 
 use chrono::NaiveDateTime;
-use k3sup_rs_cluster::protocol::{Change, PathFacts};
+use k3sup_rs_protocol::{Change, PathFacts};
 use serde::Deserialize;
 
 use super::times::parse_time;

@@ -5,7 +5,9 @@
 
 use std::path::Path;
 
-use k3sup_rs_cluster::protocol::{HostErrorKind, PathFacts, PathKind, Read, ReadResult};
+use k3sup_rs_protocol::{HostErrorKind, PathFacts, PathKind, Read, ReadResult};
+use k3sup_rs_template::pattern::{Pattern, RegexFlags};
+use k3sup_rs_template::{Encoding, fnmatch};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -14,14 +16,11 @@ use super::mode::Mode;
 use super::paths::{EXECUTE, READ, file_name, join, observe_path, trim_trailing_slashes};
 use super::stat::stat_fields;
 use super::walk::{DEPTH_MAX, Walk, WalkEntry, depth_of};
-use crate::fnmatch;
 use crate::modules::coerce::CoercingDeserializer;
 use crate::modules::host_commands::query_command;
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, digest_read, module_spec,
 };
-use crate::pattern::{Pattern, RegexFlags};
-use crate::template::Encoding;
 
 const ALL_EXAMINED: &str = "All paths examined";
 

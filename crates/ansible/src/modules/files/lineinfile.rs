@@ -1,5 +1,6 @@
 //! The `lineinfile` module: ensures that a line is present in or absent from a file.
 
+use k3sup_rs_template::pattern::{Pattern, RegexFlags, expand};
 use serde::Deserialize;
 
 use super::edit::{self, EditArgs, EditableFile, ensure_final_newline, lines, trim_line_ending};
@@ -7,7 +8,6 @@ use crate::modules::args::{State, file_keys};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
-use crate::pattern::{Pattern, RegexFlags, expand};
 
 pub(crate) static LINEINFILE: ModuleSpec = module_spec(
     "lineinfile",

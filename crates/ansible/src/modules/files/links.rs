@@ -1,6 +1,6 @@
 //! Plans symbolic and hard links.
 
-use k3sup_rs_cluster::protocol::{Change, PathFacts, PathKind};
+use k3sup_rs_protocol::{Change, PathFacts, PathKind};
 
 use super::paths::{file_name, join, parent};
 use super::results::state_name;

@@ -1,7 +1,7 @@
 //! Expands user-written paths: `~`, `~user`, `$HOME`, `..` and relative paths are resolved before a
 //! path is sent to a host.
 
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, PathFacts, Read};
+use k3sup_rs_protocol::{Change, CommandSpec, PathFacts, Read};
 
 use crate::modules::types::{HostState, ModuleInput, ModulePlan, PlanError};
 
@@ -143,7 +143,7 @@ impl HostState {
             let variable = input.environment.iter().chain(env).find(|(known, _)| known == name);
             variable.map(|(_, value)| value.clone())
         };
-        Ok(k3sup_rs_cluster::protocol::expand_variables(path, known))
+        Ok(k3sup_rs_protocol::expand_variables(path, known))
     }
 }
 
@@ -226,7 +226,7 @@ pub(crate) fn file_name(path: &str) -> &str {
 mod tests {
     use std::assert_matches;
 
-    use k3sup_rs_cluster::protocol::{Facts, ReadResult, UserFacts};
+    use k3sup_rs_protocol::{Facts, ReadResult, UserFacts};
 
     use super::*;
     use crate::modules::types::path_read;

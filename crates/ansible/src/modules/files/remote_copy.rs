@@ -7,7 +7,7 @@
 //! | A path that is written in the copy of a directory | The source's; `mode` applies only to the top |
 //! | Any other | Unchanged |
 
-use k3sup_rs_cluster::protocol::{Change, PathFacts};
+use k3sup_rs_protocol::{Change, PathFacts};
 
 use super::mode::Mode;
 use super::paths::{parent, trim_trailing_slashes};
@@ -105,7 +105,7 @@ pub(super) fn plan_directory(
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{Read, ReadResult, UserFacts};
+    use k3sup_rs_protocol::{Read, ReadResult, UserFacts};
     use serde_json::json;
 
     use super::*;

@@ -1,5 +1,7 @@
 //! The `replace` module: replaces all matches of a pattern in a file.
 
+use k3sup_rs_template::Encoding;
+use k3sup_rs_template::pattern::{Pattern, RegexFlags};
 use serde::Deserialize;
 
 use super::edit::{self, EditArgs, EditableFile};
@@ -7,8 +9,6 @@ use crate::modules::args::file_keys;
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
-use crate::pattern::{Pattern, RegexFlags};
-use crate::template::Encoding;
 
 pub(crate) static REPLACE: ModuleSpec = module_spec(
     "replace",

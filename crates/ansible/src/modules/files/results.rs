@@ -1,6 +1,6 @@
 //! The result fields that Ansible's file modules share.
 
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, PathFacts, PathKind};
+use k3sup_rs_protocol::{Change, ChangeResult, PathFacts, PathKind};
 use serde_json::{Map, Value as Json, json};
 
 use crate::modules::diff::Diff;

@@ -1,7 +1,8 @@
 //! The `--exclude` and `--include` rules of rsync(1).
 
+use k3sup_rs_template::pattern::{Pattern, RegexFlags};
+
 use crate::modules::types::PlanError;
-use crate::pattern::{Pattern, RegexFlags};
 
 /// The rules of a transfer. The first one that matches a path decides.
 pub(crate) struct RsyncFilter(Vec<Rule>);

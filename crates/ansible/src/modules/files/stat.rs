@@ -5,9 +5,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use k3sup_rs_cluster::protocol::{
-    HostErrorKind, PathDetails, PathFacts, PathKind, Read, ReadResult,
-};
+use k3sup_rs_protocol::{HostErrorKind, PathDetails, PathFacts, PathKind, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use k3sup_rs_cluster::protocol::{PathKind, Read};
+use k3sup_rs_protocol::{PathKind, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -259,7 +259,7 @@ fn plan_pull(
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{PathFacts, ReadResult};
+    use k3sup_rs_protocol::{PathFacts, ReadResult};
     use serde_json::json;
 
     use super::*;

@@ -1,6 +1,6 @@
 //! The `tempfile` module: creates a file or directory with a unique name.
 
-use k3sup_rs_cluster::protocol::ChangeResult;
+use k3sup_rs_protocol::ChangeResult;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

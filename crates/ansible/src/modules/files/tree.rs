@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use k3sup_rs_cluster::protocol::{Change, PathFacts, PathKind};
+use k3sup_rs_protocol::{Change, PathFacts, PathKind};
 
 use super::content::{self, DesiredContent, DesiredFile};
 use super::links::{plan_link_owner, plan_replacing_link};

@@ -1,6 +1,6 @@
 //! The `unarchive` module: extracts an archive into a directory with the host's tar or unzip.
 
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::{
     Change, ChangeResult, CommandSpec, DownloadTarget, FileContent, HttpRequest, PathKind, Read,
     ReadResult,
 };

@@ -1,6 +1,6 @@
 //! Lists a directory tree on the host, optionally through symbolic links.
 
-use k3sup_rs_cluster::protocol::{PathFacts, Read, ReadResult};
+use k3sup_rs_protocol::{PathFacts, Read, ReadResult};
 
 use crate::modules::types::{HostState, PlanError, unexpected_response};
 

@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 
 use base64::Engine as _;
 use bytes::{BufMut as _, Bytes, BytesMut};
-use k3sup_rs_cluster::protocol::ReadResult;
+use k3sup_rs_protocol::ReadResult;
+use k3sup_rs_template::{json_text, plain_text};
 use serde::Deserialize;
 use serde_json::Value as Json;
 use sha2::{Digest as _, Sha256};
@@ -12,7 +13,6 @@ use sha2::{Digest as _, Sha256};
 use crate::modules::files::edit::file_read;
 use crate::modules::files::paths::file_name;
 use crate::modules::types::{HostState, LocalContent, ModuleInput, PlanError, unexpected_response};
-use crate::template::{json_text, plain_text};
 
 /// The length of a base64 line in a MIME message (RFC 2045).
 const BASE64_LINE_LENGTH: usize = 76;

@@ -3,7 +3,7 @@
 //! The `true` passed to `path_read` and `resolve_links` requests the file's SHA-256 hash. A
 //! response status of -1 means that no HTTP response was received.
 
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::{
     Change, ChangeResult, DownloadTarget, HttpRequest, PathFacts, PathKind, Read, ReadResult,
 };
 use serde::Deserialize;

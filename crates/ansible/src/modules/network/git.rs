@@ -1,6 +1,6 @@
 //! The `git` module: checks out a version of a repository, using the host's git.
 
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Output, Read};
+use k3sup_rs_protocol::{Change, ChangeResult, CommandSpec, Output, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

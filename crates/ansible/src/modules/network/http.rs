@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chrono::DateTime;
-use k3sup_rs_cluster::protocol::{HostHttpResponse, HttpRequest, ReadResult};
+use k3sup_rs_protocol::{HostHttpResponse, HttpRequest, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

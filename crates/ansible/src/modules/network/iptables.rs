@@ -337,7 +337,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{Change, Output, Read, ReadResult};
+    use k3sup_rs_protocol::{Change, Output, Read, ReadResult};
     use serde_json::json;
 
     use crate::modules::tests::{input, plan_with};

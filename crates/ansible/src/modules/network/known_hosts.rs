@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 use sha1::{Digest as _, Sha1};

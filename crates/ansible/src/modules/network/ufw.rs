@@ -1,6 +1,6 @@
 //! The `ufw` module: manages the rules of the Uncomplicated Firewall.
 
-use k3sup_rs_cluster::protocol::{Change, ChangeResult};
+use k3sup_rs_protocol::{Change, ChangeResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -193,7 +193,7 @@ fn rule_args(args: &Args, rule: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::Change;
+    use k3sup_rs_protocol::Change;
     use serde_json::json;
 
     use crate::modules::tests::{input, plan_with};

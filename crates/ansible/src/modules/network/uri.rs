@@ -3,7 +3,7 @@
 //! A response status of -1 means that no HTTP response was received.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::{
     Change, ChangeResult, DownloadTarget, HostHttpResponse, PathKind, Read, ReadResult,
 };
 use serde::Deserialize;

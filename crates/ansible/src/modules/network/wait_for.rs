@@ -6,7 +6,8 @@
 
 use std::net::IpAddr;
 
-use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_protocol::Read;
+use k3sup_rs_template::pattern::{Pattern, RegexFlags};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -18,7 +19,6 @@ use crate::modules::types::{
     no_reads,
 };
 use crate::modules::wait_condition::kernel_addresses;
-use crate::pattern::{Pattern, RegexFlags};
 
 /// The default timeout of one connection attempt, in seconds.
 const CONNECT_SECONDS: u64 = 5;

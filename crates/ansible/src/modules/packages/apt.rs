@@ -1,6 +1,6 @@
 //! The `apt` module: manages packages on Debian and its derivatives.
 
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, DownloadTarget, HttpRequest, Read};
+use k3sup_rs_protocol::{Change, CommandSpec, DownloadTarget, HttpRequest, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

@@ -1,6 +1,6 @@
 //! Updates apt's package lists, for `apt` and `apt_repository`.
 
-use k3sup_rs_cluster::protocol::{Change, Read};
+use k3sup_rs_protocol::{Change, Read};
 use serde::Deserialize;
 
 use crate::modules::host_commands::run;

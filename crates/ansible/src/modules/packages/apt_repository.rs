@@ -1,6 +1,6 @@
 //! The `apt_repository` module: manages apt's package sources.
 
-use k3sup_rs_cluster::protocol::{Change, Read, ReadResult};
+use k3sup_rs_protocol::{Change, Read, ReadResult};
 use serde::Deserialize;
 
 use super::apt_lists;

@@ -1,6 +1,6 @@
 //! The `dnf` and `yum` modules: manage packages on RHEL, Fedora and their derivatives.
 
-use k3sup_rs_cluster::protocol::ChangeResult;
+use k3sup_rs_protocol::ChangeResult;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -292,7 +292,7 @@ fn installed(
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{Change, Output, Read, ReadResult};
+    use k3sup_rs_protocol::{Change, Output, Read, ReadResult};
     use serde_json::{Value as Json, json};
 
     use crate::modules::tests::{input, plan_with};

@@ -1,6 +1,6 @@
 //! Queries the dpkg database.
 
-use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_protocol::Read;
 use wildmatch::WildMatch;
 
 use crate::modules::host_commands::{query_command, text};

@@ -3,7 +3,7 @@
 //! In a user-supplied playbook, it delegates to the full `apt` or `dnf` module if the
 //! host has that package manager.
 
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, PackageAction, Read, provided_package};
+use k3sup_rs_protocol::{Change, ChangeResult, PackageAction, Read, provided_package};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

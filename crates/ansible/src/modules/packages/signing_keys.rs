@@ -1,9 +1,7 @@
 //! The `apt_key` and `rpm_key` modules: manage trusted package signing keys.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, CommandSpec, HttpRequest, Read, ReadResult,
-};
+use k3sup_rs_protocol::{Change, ChangeResult, CommandSpec, HttpRequest, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

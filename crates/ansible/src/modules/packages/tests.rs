@@ -1,6 +1,6 @@
 use std::assert_matches;
 
-use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_protocol::Change;
 use serde_json::{Value as Json, json};
 
 use crate::modules::test_host::{TestHost, assert_fields, outline};

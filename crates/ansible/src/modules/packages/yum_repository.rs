@@ -1,6 +1,6 @@
 //! The `yum_repository` module: manages the package repositories of dnf and yum.
 
-use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_protocol::Change;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

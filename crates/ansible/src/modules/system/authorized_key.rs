@@ -1,8 +1,6 @@
 //! The `authorized_key` module: manages the SSH keys that may log in as a user.
 
-use k3sup_rs_cluster::protocol::{
-    Change, FileContent, HttpRequest, PathKind, Read, ReadResult, UserFacts,
-};
+use k3sup_rs_protocol::{Change, FileContent, HttpRequest, PathKind, Read, ReadResult, UserFacts};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

@@ -1,7 +1,7 @@
 //! The `cron` module: manages a job in a user's crontab or in a separate cron file.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec};
+use k3sup_rs_protocol::{Change, ChangeResult, CommandSpec};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

@@ -1,6 +1,6 @@
 //! The `getent` module: returns entries of the host's databases as facts.
 
-use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

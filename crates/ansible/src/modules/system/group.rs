@@ -1,6 +1,6 @@
 //! The `group` module: manages a user group.
 
-use k3sup_rs_cluster::protocol::{ChangeResult, Read};
+use k3sup_rs_protocol::{ChangeResult, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

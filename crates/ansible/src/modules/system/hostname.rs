@@ -1,7 +1,7 @@
 //! The `hostname` and `timezone` modules: set the host name and the time zone.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, FileContent, Read, ReadResult};
+use k3sup_rs_protocol::{Change, FileContent, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 

@@ -1,7 +1,7 @@
 //! The `package_facts` and `service_facts` modules: return all packages and services of a host as
 //! facts.
 
-use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 

@@ -1,7 +1,7 @@
 //! The `modprobe` module: loads or unloads a kernel module, now and at boot.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, FileContent, Read, ReadResult};
+use k3sup_rs_protocol::{Change, FileContent, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

@@ -1,6 +1,6 @@
 //! The `mount` module: mounts a file system, now and at boot.
 
-use k3sup_rs_cluster::protocol::{Change, ReadResult};
+use k3sup_rs_protocol::{Change, ReadResult};
 use serde::Deserialize;
 
 use crate::modules::files::edit::{EditArgs, EditableFile, file_read};

@@ -3,7 +3,7 @@
 //! The module refuses to run if `is_here` is set, which means that the host is the control node.
 //! Its waits set `through_cuts`, which lets them continue while the host is unreachable.
 
-use k3sup_rs_cluster::protocol::{Change, Read};
+use k3sup_rs_protocol::{Change, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

@@ -1,6 +1,6 @@
 //! The `selinux` and `seboolean` modules: set the SELinux mode and booleans.
 
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_protocol::{Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

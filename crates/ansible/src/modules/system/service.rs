@@ -1,6 +1,6 @@
 //! The `service`, `systemd` and `systemd_service` modules: manage the state of a service.
 
-use k3sup_rs_cluster::protocol::{Change, Read, ServiceAction, ServiceFacts};
+use k3sup_rs_protocol::{Change, Read, ServiceAction, ServiceFacts};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 

@@ -1,10 +1,10 @@
 //! The `setup`, `gather_facts` and `ping` modules: gather facts and test the connection.
 
-use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_protocol::Read;
+use k3sup_rs_template::fnmatch;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use crate::fnmatch;
 use crate::modules::facts::{facts, local_facts, subsets};
 use crate::modules::host_commands::query_command;
 use crate::modules::types::{

@@ -1,6 +1,6 @@
 //! The `sysctl` module: sets a kernel parameter, now and at boot.
 
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_protocol::{Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 

@@ -4,7 +4,7 @@ mod ssh_key;
 
 use bytes::Bytes;
 use chrono::DateTime;
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Read, ReadResult, UserFacts};
+use k3sup_rs_protocol::{Change, ChangeResult, CommandSpec, Read, ReadResult, UserFacts};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -450,7 +450,7 @@ fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, change_results: &[C
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::Output;
+    use k3sup_rs_protocol::Output;
     use serde_json::json;
 
     use super::*;

@@ -1,8 +1,7 @@
 //! Converts a value to a type of an argument spec.
 
+use k3sup_rs_template::{Engine, Var, Vars, plain_text};
 use serde_json::{Value as Json, json};
-
-use crate::template::{Engine, Var, Vars, plain_text};
 
 /// Returns `value` as the type `kind`, or `None` if Ansible does not convert it.
 pub(super) fn convert(kind: &str, value: &Json) -> Option<Json> {

@@ -1,9 +1,9 @@
 //! Checks the rules that relate the options of a mapping to each other, such as `required_if`.
 
+use k3sup_rs_template::plain_text;
 use serde_json::{Map, Value as Json};
 
 use super::items;
-use crate::template::plain_text;
 
 /// Describes the rules of `option` that are broken. `values` is `provided` with its defaults.
 pub(super) fn violations(

@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use k3sup_rs_cluster::k3s::installed::K3sInstallation;
-use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
+use k3sup_rs_protocol::k3s::installed::K3sInstallation;
+use k3sup_rs_protocol::layout::K3sNode;
 
 use super::s3::S3Settings;
 
@@ -115,7 +115,7 @@ fn supervisor_url(installed: &K3sInstallation) -> String {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
+    use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
 
     use super::*;
 

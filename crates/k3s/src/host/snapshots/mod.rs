@@ -11,11 +11,11 @@ use std::path::Path;
 
 use command::{Invocation, SupportedFlags};
 use k3sup_rs_cluster::k3s::diagnose::log_excerpt;
-use k3sup_rs_cluster::k3s::installed::K3sInstallation;
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{CommandSpec, HostError, SavedSnapshot};
 use k3sup_rs_executor::{blocking, commands};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::k3s::installed::K3sInstallation;
+use k3sup_rs_protocol::layout::K3sNode;
+use k3sup_rs_protocol::{CommandSpec, HostError, SavedSnapshot};
 use regex::Regex;
 use s3::S3Settings;
 pub use status::snapshot_status;
@@ -28,7 +28,7 @@ const TIMEOUT_MS: u64 = 900_000;
 /// The number of trailing output lines reported for a failed call.
 const ERROR_LINES: usize = 2;
 
-/// Applies [`k3sup_rs_cluster::protocol::Change::SaveK3sSnapshot`]. `base` is the prefix of the
+/// Applies [`k3sup_rs_protocol::Change::SaveK3sSnapshot`]. `base` is the prefix of the
 /// snapshot's name.
 pub async fn save(
     lab_root: Option<&Path>,
@@ -56,7 +56,7 @@ pub async fn save(
     Ok(SavedSnapshot { s3_error, ..saved })
 }
 
-/// Applies [`k3sup_rs_cluster::protocol::Change::DeleteK3sSnapshot`].
+/// Applies [`k3sup_rs_protocol::Change::DeleteK3sSnapshot`].
 pub async fn delete(lab_root: Option<&Path>, node: &K3sNode, name: &str) -> HostResult<()> {
     let command = Subcommand::probe(lab_root, node, "delete").await?;
     let (succeeded, log) = command.run(name, None).await?;

@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use k3sup_rs_cluster::k3s::installed::K3sInstallation;
-use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_cluster::snapshots::schedule::parse_duration;
 use k3sup_rs_core::error::chain;
 use k3sup_rs_core::secret::Secret;
@@ -15,6 +13,8 @@ use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_node::node::snapshots::inspect::read_metadata;
 use k3sup_rs_node::node::snapshots::s3::Bucket;
 use k3sup_rs_node::node::wire::WireSecret;
+use k3sup_rs_protocol::k3s::installed::K3sInstallation;
+use k3sup_rs_protocol::layout::K3sNode;
 use serde_json::Value as Json;
 
 use crate::host::api_get;

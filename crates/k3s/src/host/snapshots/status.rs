@@ -5,14 +5,15 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use chrono::{DateTime, Local};
-use k3sup_rs_cluster::k3s::installed::K3sInstallation;
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::snapshots::SnapshotName;
 use k3sup_rs_cluster::snapshots::schedule::Schedule;
-use k3sup_rs_cluster::snapshots::{ServerSnapshotStatus, SnapshotName};
 use k3sup_rs_core::error::chain;
 use k3sup_rs_node::node::snapshots::s3::Bucket;
+use k3sup_rs_protocol::HostError;
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::k3s::installed::K3sInstallation;
+use k3sup_rs_protocol::layout::K3sNode;
+use k3sup_rs_protocol::snapshots::ServerSnapshotStatus;
 
 use super::s3::S3Settings;
 
@@ -25,7 +26,7 @@ const GRACE_S: u64 = 600;
 /// The timeout for listing the bucket. It is short because a user is waiting for `status`.
 const LIST_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Handles [`k3sup_rs_cluster::protocol::MeasureRequest::K3sSnapshots`]. `lab_root` is the root
+/// Handles [`k3sup_rs_protocol::MeasureRequest::K3sSnapshots`]. `lab_root` is the root
 /// directory of a simulated lab host, or `None` on a real host.
 pub async fn snapshot_status(
     lab_root: Option<&Path>,

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Read};
 use k3sup_rs_core::yaml::did_you_mean;
+use k3sup_rs_protocol::{Change, CommandSpec, Read};
 
 use super::{Args, MODULES_FILE, SYSCTL_FILE, is_managed};
 use crate::modules::diff::{Diff, DiffSide};

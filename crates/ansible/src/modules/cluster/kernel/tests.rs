@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use k3sup_rs_cluster::protocol::{CommandSpec, Facts, FileContent, Output, ReadResult};
+use k3sup_rs_protocol::{CommandSpec, Facts, FileContent, Output, ReadResult};
 use serde_json::json;
 
 use super::*;

@@ -1,6 +1,6 @@
 use std::assert_matches;
 
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, HostHttpResponse, HttpRequest};
+use k3sup_rs_protocol::{Change, ChangeResult, HostHttpResponse, HttpRequest};
 use serde_json::{Value as Json, json};
 
 use crate::modules::LocalTree;

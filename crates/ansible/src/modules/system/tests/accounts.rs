@@ -1,4 +1,4 @@
-use k3sup_rs_cluster::protocol::{PathFacts, PathKind, Read, ReadResult, UserFacts};
+use k3sup_rs_protocol::{PathFacts, PathKind, Read, ReadResult, UserFacts};
 use serde_json::json;
 
 use crate::modules::test_host::{TestHost, assert_fields, outline};

@@ -1,4 +1,4 @@
-use k3sup_rs_cluster::protocol::{Output, ReadResult};
+use k3sup_rs_protocol::{Output, ReadResult};
 use serde_json::{Value as Json, json};
 
 use crate::modules::test_host::TestHost;

@@ -1,4 +1,4 @@
-use k3sup_rs_cluster::protocol::ServiceFacts;
+use k3sup_rs_protocol::ServiceFacts;
 use serde_json::json;
 
 use crate::modules::test_host::TestHost;

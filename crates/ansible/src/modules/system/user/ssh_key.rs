@@ -1,7 +1,7 @@
 //! Generates a user's SSH key.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, ReadResult, UserFacts};
+use k3sup_rs_protocol::{Change, CommandSpec, ReadResult, UserFacts};
 
 use super::Args;
 use crate::modules::files::edit::file_read;
