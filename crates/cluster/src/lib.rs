@@ -7,6 +7,7 @@
 
 pub mod addresses;
 pub mod bootstrap;
+pub mod change_plan;
 pub mod checks;
 pub mod decisions;
 pub mod drill;

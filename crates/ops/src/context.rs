@@ -344,7 +344,11 @@ impl Context {
     /// Returns the playbooks and templates available to a playbook with `purpose`.
     pub fn library(&self, purpose: Purpose) -> Library {
         let current_dir = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
-        let library = Library::new(self.options.playbook_dir.as_deref(), &current_dir);
+        let library = Library::new(
+            &k3sup_rs_runner::BUILT_INS,
+            self.options.playbook_dir.as_deref(),
+            &current_dir,
+        );
         match purpose {
             Purpose::Own => library.user_defined().with_shared(self.options.search_paths.clone()),
             _ => library,

@@ -208,7 +208,14 @@ impl<'a> PlaybookRun<'a> {
         // `stamp` is the run's start time in seconds since the Unix epoch.
         let (id, stamp) = journal::new_run_id();
         let journal = (!options.check)
-            .then(|| journal::start(&id, library.command_name(name), context, &inventory))
+            .then(|| {
+                journal::start(
+                    &id,
+                    k3sup_rs_runner::command_name(&library, name),
+                    context,
+                    &inventory,
+                )
+            })
             .transpose()?;
         let interrupted = Arc::new(AtomicBool::new(false));
         let watcher = tokio::spawn(context.observer().watch_interrupts(Arc::clone(&interrupted)));

@@ -28,9 +28,24 @@ use crate::hosts::host::HostRun;
 use crate::node_names::hosts_with_inventory_names;
 use crate::workloads::Workloads;
 
-/// The variables that are unknown until the hosts have been observed.
-pub(super) const VARS_AFTER_OBSERVATION: &[&str] =
-    &["bootstrap", "cluster", "cluster_token", "doors", "k3sup_ready_servers", "node", "peers"];
+/// The variables that describe the whole cluster.
+pub(super) const STATE_VARIABLES: &[&str] = &[
+    "bootstrap",
+    "cluster",
+    "cluster_token",
+    "doors",
+    "k3sup_ready_servers",
+    "node",
+    "peers",
+    "servers",
+    "openings",
+    "k3sup_firewall_rules",
+    "k3sup_api_host",
+    "k3sup_api_servers",
+];
+
+/// Those of them that are unknown until the hosts have been observed.
+const VARS_AFTER_OBSERVATION: &[&str] = STATE_VARIABLES.split_at(7).0;
 
 /// The variables whose names an inventory may use for its own purposes. The built-in playbooks read
 /// them with the prefix `k3sup_`.

@@ -18,8 +18,9 @@ use parking_lot::Mutex;
 use super::RunSummary;
 use super::event::{Event, EventSink, TaskResult};
 use super::journal::{Journal, JournalFooter};
-use crate::envelope::Participation;
+use crate::conventions::Conventions;
 use crate::files::library::Library;
+use crate::hooks::HostHooks;
 use crate::hosts::fleet::FleetHost;
 use crate::variables::mask::Masker;
 
@@ -151,10 +152,10 @@ pub(super) struct RunContext<'a> {
     pub(super) id: String,
     /// The number of background tasks started so far.
     pub(super) background_job_count: AtomicU32,
-    /// The purpose of the run, which is recorded in the lock.
-    pub(super) purpose: String,
-    /// The run's part in the envelope of a command.
-    pub(super) participation: Option<Participation<'a>>,
+    /// The departures of the playbook from Ansible's semantics.
+    pub(super) conventions: Conventions,
+    /// The hooks for the work on one host.
+    pub(super) hooks: Box<dyn HostHooks + 'a>,
     /// Whether events are dropped, because a later run repeats them.
     pub(super) is_muted: Cell<bool>,
     pub(super) sinks: Mutex<EventSinks<'a>>,

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::envelope::ChangePlan;
+pub use k3sup_rs_cluster::change_plan::ChangePlan;
 
 /// The message that replaces a result hidden by `no_log`.
 pub const HIDDEN: &str = "the output is hidden: no_log is set";

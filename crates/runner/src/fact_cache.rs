@@ -14,8 +14,9 @@ use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::pki::files::write_private;
 use serde_json::{Map, Value as Json, json};
 
-use crate::Run;
+use crate::hooks::Hooks;
 use crate::hosts::host::HostRun;
+use crate::run::Run;
 
 /// The version of the format, which is part of each file's name.
 const SCHEMA: &str = "s1_";
@@ -104,7 +105,7 @@ fn without_metadata(value: Json) -> Json {
     }
 }
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Gives all hosts their cached facts, or removes those with `--flush-cache`.
     pub(crate) fn load_facts(&mut self, cache: &mut FactCache) {
         let (context, distribution) = (&self.context, self.fleet.distribution);

@@ -45,22 +45,22 @@ pub fn inspect_run(
     options: &Options,
 ) -> Result<Vec<String>, Failure> {
     let library = &library.for_run(fleet, &options.plays.config);
-    let is_user_defined = library.is_user_playbook();
-    limited_hosts(fleet, options.limit.as_deref(), is_user_defined)?;
+    let has_open_hosts = !library.conventions.has_fixed_hosts;
+    limited_hosts(fleet, options.limit.as_deref(), has_open_hosts)?;
     let (_, playbook, deferred) = read_deferring(library, fleet.distribution, playbook)?;
     let mut findings = Findings::new(library, &playbook, options, deferred);
     // Once a task can write to the control node, a missing file may still be created later.
     let mut writes_locally =
-        is_user_defined && fleet.hosts.iter().any(|host| is_local_host(&host.vars));
+        has_open_hosts && fleet.hosts.iter().any(|host| is_local_host(&host.vars));
     for play in &playbook.plays {
         writes_locally |=
-            is_user_defined && LOCAL_HOST_NAMES.iter().any(|name| play.hosts.text.contains(name));
+            has_open_hosts && LOCAL_HOST_NAMES.iter().any(|name| play.hosts.text.contains(name));
         files(library, play, writes_locally, &mut findings);
-        writes_locally |= is_user_defined
+        writes_locally |= has_open_hosts
             && PlayProgram::ahead(play).tasks().any(|step| may_create_local_files(step));
         // A templated pattern is only known at run time.
         if !play.hosts.text.contains("{{")
-            && let Err(error) = select(fleet, &play.hosts.text, is_user_defined)
+            && let Err(error) = select(fleet, &play.hosts.text, has_open_hosts)
         {
             findings.errors.push(play.hosts.mark.finding(error.to_string()));
         }
@@ -84,7 +84,7 @@ impl<'a> Findings<'a> {
         options: &Options,
         deferred: Vec<DeferredError>,
     ) -> Self {
-        let unguarded = library.is_user_playbook().then(|| {
+        let unguarded = (!library.conventions.is_self_contained).then(|| {
             let mut tasks = playbook.unguarded_tasks(&|tags| options.selects_tags(tags));
             if let Some(start) = &options.plays.start_at {
                 let first = tasks.iter().position(|unguarded| unguarded.task.name == *start);
@@ -139,7 +139,7 @@ fn read_deferring(
     distribution: Distribution,
     name: &str,
 ) -> Result<(LibraryFile, Playbook, Vec<DeferredError>), Failure> {
-    let library_file = crate::distribution::playbook(library, distribution, name)?;
+    let library_file = library.playbook_for(distribution, name)?;
     let (playbook, deferred) = parse_deferring(&library_file.file, library)
         .map_err(|diagnostics| bad_input(report(&diagnostics)))?;
     Ok((library_file, playbook, deferred))
@@ -166,12 +166,12 @@ pub(super) fn append_playbooks(
     Ok(starts)
 }
 
-/// Returns the hosts that `--limit` selects, which must be at least one. With `is_user_defined`,
+/// Returns the hosts that `--limit` selects, which must be at least one. With `has_open_hosts`,
 /// the inventory may be empty, because the playbook may target only the control node.
 pub(super) fn limited_hosts(
     fleet: &Fleet,
     limit: Option<&str>,
-    is_user_defined: bool,
+    has_open_hosts: bool,
 ) -> Result<Vec<String>, Failure> {
     let hosts = match limit {
         None => fleet.hosts.iter().map(|host| host.name.clone()).collect(),
@@ -183,7 +183,7 @@ pub(super) fn limited_hosts(
         ([], Some(pattern)) => {
             Err(bad_input(format!("no host is left to work on: --limit {pattern:?} selects none")))
         }
-        ([], None) if !is_user_defined => Err(bad_input("the inventory has no hosts".to_owned())),
+        ([], None) if !has_open_hosts => Err(bad_input("the inventory has no hosts".to_owned())),
         _ => Ok(hosts),
     }
 }
@@ -261,9 +261,9 @@ fn files(library: &Library, play: &Play, writes_locally: bool, findings: &mut Fi
     for step in program.tasks().chain(handlers.tasks()) {
         let task = &step.task;
         // A task that may never run does not need its file to exist.
-        writes_locally |= library.is_user_playbook() && may_create_local_files(step);
-        let must_exist =
-            !library.is_user_playbook() || (step.inherited.when.is_empty() && !writes_locally);
+        writes_locally |= !library.conventions.is_self_contained && may_create_local_files(step);
+        let must_exist = library.conventions.is_self_contained
+            || (step.inherited.when.is_empty() && !writes_locally);
         let Some(src) = task.args.get("src").and_then(Json::as_str) else { continue };
         if src.contains("{{") {
             continue;

@@ -13,7 +13,6 @@ use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{ProbeOutcome, ReadResult};
 use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_distribution::RunState as _;
 
 use super::address::NodeLocation;
 use super::event::{Event, EventSink};
@@ -23,8 +22,10 @@ use crate::cluster::ClusterState;
 use crate::context::RunContext;
 use crate::health::kubernetes_health;
 use crate::hosts::host::HostRun;
+use crate::observe::ClusterRun as _;
 use crate::phases::has_phase;
 use crate::phases::virtual_ip::virtual_ip_findings;
+use crate::policy::new_run;
 use crate::survey::inspection::inspect_hosts;
 use crate::survey::{differences, safety_findings, survey};
 use crate::token::token_findings;
@@ -51,7 +52,7 @@ pub async fn examine(
     inventory: &str,
     sink: &mut dyn EventSink,
 ) -> Result<(ClusterFacts, Vec<Finding>), Failure> {
-    let mut run = Run::new(job, sink)?;
+    let mut run = new_run(job, sink)?;
     let empty_playbook = Playbook { file: String::new(), plays: Vec::new() };
     run.gather(&empty_playbook).await?;
     let (conflicts, notices): (Vec<_>, Vec<_>) = crate::envelope::findings(&run, purpose)

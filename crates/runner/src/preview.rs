@@ -29,6 +29,8 @@ use crate::event::{Event, EventSink};
 use crate::files::library::Library;
 use crate::hosts::fleet::{Fleet, FleetHost};
 use crate::hosts::host::HostRun;
+use crate::observe::ClusterRun as _;
+use crate::policy::new_run;
 use crate::variables::vars::PlayVars;
 use crate::{Connector, Job, Options, Run};
 
@@ -98,7 +100,7 @@ pub fn preview_with_warnings(
         interrupted: Arc::default(),
     };
     let mut warnings = Warnings::default();
-    let preview = render_preview(&mut Run::new(job, &mut warnings)?, request)?;
+    let preview = render_preview(&mut new_run(job, &mut warnings)?, request)?;
     Ok((preview, warnings.0))
 }
 

@@ -15,7 +15,6 @@ use k3sup_rs_ansible::inventory::{
 use k3sup_rs_ansible::plan::become_words;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_lab::LabHost;
 use k3sup_rs_ssh::config::{LocalUser, Options, Settings, SshConfig};
 use k3sup_rs_ssh::hostkey::HostKeyMode;
@@ -284,7 +283,11 @@ impl InventoryConnector {
     fn remote_tmp(&self, vars: &Vars) -> String {
         let mut vars = vars.clone();
         vars.push_below(self.login_options.connection_vars.clone());
-        let value = |_| eval_host_var(&Engine::new(), &vars, "ansible_remote_tmp");
+        let value = |_| {
+            let rendered =
+                Engine::new().render("{{ ansible_remote_tmp | default('', true) }}", &vars);
+            rendered.ok().map(|directory| directory.text).filter(|text| !text.is_empty())
+        };
         vars.get("ansible_remote_tmp").and_then(value).unwrap_or_default()
     }
 

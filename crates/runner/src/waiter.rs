@@ -6,7 +6,6 @@ use futures::future::LocalBoxFuture;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use crate::context::RunContext;
-use crate::execution::progress::WaitProgress;
 use crate::execution::wait::pause;
 
 /// The command on whose behalf a [`Waiter`] waits.
@@ -96,5 +95,29 @@ impl Waiter {
                 .hint("run the same command again to complete the remaining steps"));
         }
         Ok(true)
+    }
+}
+
+/// The time before the first report, and the least time between two.
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Reports the unmet condition of a wait whenever it changes.
+pub(crate) struct WaitProgress {
+    reported_at: Instant,
+    reason: String,
+}
+
+impl WaitProgress {
+    /// Starts a wait.
+    pub(crate) fn start() -> Self {
+        Self { reported_at: Instant::now(), reason: String::new() }
+    }
+
+    /// Notes that `host` is still awaited because of `reason`.
+    pub(crate) fn report(&mut self, context: &impl WaitContext, host: &str, reason: &str) {
+        if self.reported_at.elapsed() >= REPORT_INTERVAL && self.reason != reason {
+            *self = Self { reason: reason.to_owned(), ..Self::start() };
+            context.report_wait(host, reason);
+        }
     }
 }

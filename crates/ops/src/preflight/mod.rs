@@ -198,7 +198,7 @@ pub(crate) fn read_only_job<'a>(
     let (id, stamp) = journal::new_run_id();
     Job {
         playbook: "",
-        library: Library::built_in(),
+        library: Library::built_in(&k3sup_rs_runner::BUILT_INS),
         fleet: fleet(inventory, token),
         options: Options { check: true, limit: limit.map(str::to_owned), ..Options::default() },
         connector,

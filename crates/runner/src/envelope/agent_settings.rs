@@ -13,8 +13,8 @@ use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
 use super::Envelope;
-use super::plan::{ChangePlan, SettingChange, list};
 use crate::Run;
+use k3sup_rs_cluster::change_plan::{ChangePlan, SettingChange, list};
 
 /// The agents for which the playbook requests a restart.
 const VARIABLE: &str = "k3sup_outdated_agents";

@@ -20,12 +20,12 @@ use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::{Map, Value as Json, json};
 
-use super::plan::{ChangePlan, HOST_SETTINGS};
 use crate::execution::job::ItemStage;
 use crate::hosts::host::HostRun;
 use crate::phases::repair::gets_release;
 use crate::phases::repair::previous_files::{RESTART, RESTART_MARKER};
 use crate::{NodeLocation, Run};
+use k3sup_rs_cluster::change_plan::{ChangePlan, HOST_SETTINGS};
 
 /// The modules that change nothing, and whose results the conditions of later tasks read.
 const PURE_MODULES: [&str; 3] = ["stat", "slurp", "set_fact"];

@@ -13,10 +13,10 @@ use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
 use super::components;
-use super::plan::{ChangePlan, SettingChange, list};
 use crate::Run;
 use crate::hosts::host::HostRun;
 use crate::transaction::check_domain;
+use k3sup_rs_cluster::change_plan::{ChangePlan, SettingChange, list};
 
 const DEFAULT_PORT: &str = "6443";
 const DEFAULT_NODE_PORTS: &str = "30000-32767";

@@ -16,6 +16,7 @@ use super::identity::{
 use super::observation::{Depth, Observation, observe};
 use super::spec::{IdentityPolicy, Resume};
 use super::{Envelope, Participation, unfinished};
+use crate::observe::ClusterRun as _;
 use crate::phases::has_phase;
 use crate::waiter::Waiter;
 use crate::{Phase, Run};
@@ -26,7 +27,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Refuses a playbook whose hosts are not what the inventory says, and reports lesser differences.
 pub(crate) async fn identify(run: &mut Run<'_>) -> Result<(), Failure> {
-    let discrepancies = if let Some(Participation::Owner(envelope, _)) = run.context.participation {
+    let discrepancies = if let Some(Participation::Owner(envelope, _)) = run.policy.participation {
         admit(run, envelope).await?
     } else {
         let discrepancies = compare(&Observation::of(run).evidence(run)).discrepancies;
@@ -34,7 +35,7 @@ pub(crate) async fn identify(run: &mut Run<'_>) -> Result<(), Failure> {
         discrepancies
     };
     // A step works on an edited inventory, and on hosts that are between two states.
-    let is_whole_command = run.context.participation.is_none_or(|it| match it {
+    let is_whole_command = run.policy.participation.is_none_or(|it| match it {
         Participation::Owner(envelope, _) => envelope.spec.identity == IdentityPolicy::Exact,
         Participation::Step(envelope) => !envelope.spec.settings.compares(),
     });
@@ -64,9 +65,8 @@ pub(super) fn warn_of_missed_nodes(run: &Run<'_>, envelope: &Envelope, all: &[Di
 
 /// Returns whether `discrepancy` stops a run that owns no envelope.
 fn stops_playbook(run: &Run<'_>, discrepancy: &Discrepancy) -> bool {
-    let Some(participation) = run.context.participation else {
-        let changes_nodes =
-            has_phase(run, Phase::CheckBootstrap) || !run.context.library.is_user_playbook();
+    let Some(participation) = run.policy.participation else {
+        let changes_nodes = has_phase(run, Phase::CheckBootstrap) || run.policy.is_operation;
         return changes_nodes && discrepancy.kind.is_conflict();
     };
     // The supervisor has judged all hosts but those that it could not reach.

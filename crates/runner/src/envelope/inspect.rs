@@ -9,6 +9,7 @@ use super::identity::{Discrepancy, DiscrepancyKind, compare};
 use super::observation::{Depth, Observation, observe};
 use super::unfinished::{self, Unfinished};
 use crate::hosts::host::HostRun;
+use crate::policy::new_run;
 use crate::{Job, Run, SurveyPurpose};
 
 /// What the servers record about their cluster.
@@ -31,7 +32,7 @@ pub struct ClusterRecords {
 pub fn read_records(job: Job<'_>) -> LocalBoxFuture<'_, Result<ClusterRecords, Failure>> {
     Box::pin(async move {
         let mut events = Vec::new();
-        let mut run = Run::new(job, &mut events)?;
+        let mut run = new_run(job, &mut events)?;
         run.hosts.retain(HostRun::is_server);
         observe(&mut run, Depth::Files).await;
         let observation = Observation::of(&run);

@@ -30,7 +30,6 @@ mod lost_data;
 mod missing_disks;
 mod observation;
 mod packaged_edits;
-mod plan;
 pub(crate) mod progress;
 mod project;
 mod recording;
@@ -52,6 +51,7 @@ pub(crate) use inspect::findings;
 pub use inspect::{ClusterRecords, read_records};
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::playbook::Playbook;
+use k3sup_rs_cluster::change_plan::ChangePlan;
 use k3sup_rs_cluster::health::Applications;
 use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_cluster::snapshots::SnapshotView;
@@ -60,7 +60,6 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::risk::Risk;
 pub(crate) use observation::reads;
 use parking_lot::Mutex;
-pub use plan::ChangePlan;
 pub use spec::OperationSpec;
 pub use supervisor::{Supervisor, supervise};
 
@@ -285,7 +284,7 @@ pub fn execute<'a>(
     sink: &'a mut dyn EventSink,
 ) -> LocalBoxFuture<'a, Result<RunSummary, Failure>> {
     // The future is boxed so that the engine is compiled in this crate, not in the caller's.
-    Box::pin(crate::run(job, participation, phases, token_policy, sink))
+    Box::pin(crate::policy::run(job, participation, phases, token_policy, sink))
 }
 
 /// Performs the steps between a playbook's phases, whose result is `phases`, and its first play.
@@ -294,7 +293,7 @@ pub(crate) async fn before_plays(
     playbook: &Playbook,
     phases: Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let Some(Participation::Owner(envelope, snapshot)) = run.context.participation else {
+    let Some(Participation::Owner(envelope, snapshot)) = run.policy.participation else {
         phases?;
         return crate::transaction::conditions::before_removal(run).await;
     };
@@ -322,11 +321,11 @@ pub(crate) async fn after_plays(
     mut plays: Result<(), Failure>,
 ) -> Result<(), Failure> {
     plays = plays.and_then(|()| crate::transaction::drains::refuse_obstacles(run));
-    match run.context.participation {
+    match run.policy.participation {
         Some(Participation::Owner(envelope, _)) => {
             if plays.is_ok() {
                 // The verification must not appear under the heading of the last play.
-                if run.transactions.judges_last {
+                if run.policy.transactions.judges_last {
                     let nodes = run.hosts.iter().filter(|host| !host.is_out && !host.observe_only);
                     let hosts = nodes.map(|host| host.name().to_owned()).collect();
                     run.context.emit(&Event::Play { name: "Check the nodes".to_owned(), hosts });

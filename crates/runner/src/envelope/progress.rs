@@ -12,7 +12,7 @@ use crate::Run;
 const ATTEMPT_AGE_MAX_S: u64 = 24 * 3600;
 
 fn envelope<'a>(run: &Run<'a>) -> Option<&'a Envelope> {
-    let envelope = run.context.participation.map(Participation::envelope);
+    let envelope = run.policy.participation.map(Participation::envelope);
     envelope.filter(|envelope| {
         let is_given = |argument: &&str| envelope.command_line.split(' ').any(|it| it == *argument);
         matches!(envelope.spec.resume, Resume::Continue(arguments) if arguments.iter().all(is_given))
@@ -41,7 +41,7 @@ pub(crate) fn is_finished(run: &Run<'_>, host: &str) -> bool {
 
 /// Notes that the hosts at `indices` are finished, also in the history's entry of this run.
 pub(crate) async fn record(run: &mut Run<'_>, indices: &[usize]) {
-    if let Some(participation) = run.context.participation {
+    if let Some(participation) = run.policy.participation {
         participation.envelope().state.lock().disrupted.extend(run.host_names(indices));
     }
     let Some(envelope) = envelope(run).filter(|_| !indices.is_empty()) else { return };

@@ -20,6 +20,7 @@ use super::observation::{Depth, Observation, observe};
 use super::spec::{IdentityPolicy, SettingsPolicy, SnapshotPolicy};
 use super::{Envelope, SafetySnapshot, State};
 use crate::hosts::host::HostRun;
+use crate::observe::ClusterRun as _;
 use crate::operator::owner;
 use crate::phases::has_phase;
 use crate::phases::repair::gets_release;
@@ -51,7 +52,8 @@ impl Envelope {
 
     fn entry(&self, run: &Run<'_>, state: &State, exit: Option<ExitCode>) -> OperationRecord {
         let started = state.history.operations.iter().find(|it| it.id == self.id);
-        let is_undone = run.transactions.is_undone && state.plan.nodes.keys().eq([&"restart"]);
+        let is_undone =
+            run.policy.transactions.is_undone && state.plan.nodes.keys().eq([&"restart"]);
         OperationRecord {
             id: self.id.clone(),
             command: self.spec.command.to_owned(),

@@ -9,7 +9,6 @@ use k3sup_rs_ansible::template::Var;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::risk::{Harm, Risk};
-use k3sup_rs_distribution::RunState as _;
 use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::json;
 
@@ -19,18 +18,19 @@ use super::forecast::{Forecast, expiring_snapshots, forecast};
 use super::git::Commit;
 use super::history::format_time;
 use super::observation::{Depth, Observation, observe};
-use super::plan::{ChangePlan, SettingChange, list};
 use super::recording::now_unix_s;
 use super::spec::SettingsPolicy;
 use super::{Envelope, agent_settings, hazards, project, restarts};
 use crate::cluster_variables::complete_cluster_variables;
 use crate::hosts::host::HostRun;
+use crate::observe::ClusterRun as _;
 use crate::operator::owner;
 use crate::phases::repair::gets_release;
 use crate::survey::inspection::find_overrides;
 use crate::transaction::{canary, drains};
 use crate::workloads::prepare_workloads;
 use crate::{Phase, Run};
+use k3sup_rs_cluster::change_plan::{ChangePlan, SettingChange, list};
 
 /// Reviews the inventory. With the `playbook` that applies it, the plan also has nodes and objects.
 pub(super) async fn review(
@@ -107,12 +107,13 @@ pub(super) async fn review(
     if !nodes.is_empty() {
         crate::transaction::check_metadata(run, !others.is_empty()).await?;
     }
-    run.transactions.edits_objects = !others.is_empty();
+    run.policy.transactions.edits_objects = !others.is_empty();
     agent_restarts?;
     if playbook.is_some() && !envelope.keeps_changes {
         hazards::check(run, &plan, applications.as_ref()).await?;
     }
-    run.transactions.judges_last = !plan.objects.is_empty() && !plan.nodes.contains_key("restart");
+    run.policy.transactions.judges_last =
+        !plan.objects.is_empty() && !plan.nodes.contains_key("restart");
     if playbook.is_some() {
         crate::phases::server_roles::check(run)?;
         crate::phases::quorum::check_rollout(run, &plan.nodes)?;

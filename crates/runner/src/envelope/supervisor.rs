@@ -11,10 +11,14 @@ use super::goal::nodes::{self, Start};
 use super::observation::{Depth, Observation, observe};
 use super::spec::{IdentityPolicy, Step};
 use super::{Envelope, Participation, SafetySnapshot, identify, recording, restarts, review};
+use crate::context::RunContext;
 use crate::event::EventSink;
 use crate::hosts::host::HostRun;
 use crate::hosts::lock::holder_id;
 use crate::hosts::lock_renewal::{RENEWAL_INTERVAL, while_renewing};
+use crate::observe::ClusterRun as _;
+use crate::policy::new_run;
+use crate::policy::run_within;
 use crate::transaction::{Comparison, compare, report_losses};
 use crate::waiter::Waiter;
 use crate::{Job, Run};
@@ -74,7 +78,7 @@ impl<'a> Supervision<'a> {
         sink: &'a mut dyn EventSink,
     ) -> LocalBoxFuture<'a, Result<Self, Failure>> {
         Box::pin(async move {
-            let mut run = Run::within(job, Some(Participation::Owner(envelope, snapshot)), sink)?;
+            let mut run = run_within(job, Some(Participation::Owner(envelope, snapshot)), sink)?;
             let changes_nodes = envelope.spec.identity != IdentityPolicy::SameCluster;
             run.hosts
                 .retain(|host| host.is_server() || (changes_nodes && host.fleet.role.is_some()));
@@ -144,7 +148,7 @@ impl Supervisor for Supervision<'_> {
     fn identify<'a>(&'a self, job: Job<'a>) -> LocalBoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
             let mut events = Vec::new();
-            let mut run = Run::new(job, &mut events)?;
+            let mut run = new_run(job, &mut events)?;
             observe(&mut run, Depth::Nodes).await;
             identify::judge(&run, self.envelope, &Observation::of(&run)).map(drop)
         })
@@ -197,7 +201,7 @@ const INTERRUPTION_GRACE: Duration = Duration::from_secs(8);
 
 /// Sends one change to `host`, on a new connection if the command has rebooted it. A lock that
 /// cannot be reached expires by itself, and the command's next change notices a lost one.
-async fn send(context: &crate::RunContext<'_>, host: &mut HostRun, change: Change) {
+async fn send(context: &RunContext<'_>, host: &mut HostRun, change: Change) {
     let user = host.writing_user();
     let interruption = async {
         crate::execution::wait::pause(context, Duration::MAX).await;

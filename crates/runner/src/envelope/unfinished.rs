@@ -11,8 +11,8 @@ use super::history::{History, OperationRecord, format_time};
 use super::records::{exists, path_read};
 use super::spec::{Marker, OperationSpec, Resume};
 use crate::hosts::host::HostRun;
-use crate::hosts::initial_reads::fence_read;
 use crate::hosts::lock::is_held_by_live_run;
+use crate::observe::fence_read;
 use crate::phases::servers::describe_fences;
 use crate::{NodeLocation, Run};
 

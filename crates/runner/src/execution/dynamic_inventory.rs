@@ -20,10 +20,11 @@ use super::items::loop_iterations;
 use super::job::ItemOutcome;
 use super::play_setup::{LOCAL_HOST_NAMES, LOCALHOST};
 use super::result_conditions::apply_result_conditions;
-use crate::Run;
 use crate::event::Status;
+use crate::hooks::Hooks;
 use crate::hosts::fleet::FleetHost;
 use crate::hosts::host::HostRun;
+use crate::run::Run;
 use crate::variables::vars::PlayVars;
 
 /// The group of the hosts that are in no other group.
@@ -39,7 +40,7 @@ pub(crate) struct InventoryChanges {
     is_unresolved: bool,
 }
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Adds the host or group that `step` created on the host at index `owner`, and completes its
     /// `outcome`. The keys of any other module's result are chosen by the host, and have no effect.
     pub(crate) fn apply_inventory_changes(
@@ -163,7 +164,8 @@ impl Run<'_> {
         }
         let mut changed: HashMap<String, FleetHost> = HashMap::new();
         // A built-in playbook keeps the cluster's variables as they were validated.
-        let origin = self.fleet.origin.as_ref().filter(|_| self.context.library.is_user_playbook());
+        let origin =
+            self.fleet.origin.as_ref().filter(|_| !self.context.conventions.has_fixed_hosts);
         let hosts = origin.map(|origin| origin.hosts_with(&additions));
         for host in hosts.transpose().map_err(|errors| invalid(&errors))?.unwrap_or_default() {
             changed.insert(host.name.clone(), definition(host));
@@ -297,7 +299,7 @@ impl Run<'_> {
         host_indices: &[usize],
     ) {
         let Some(delegate) = &step.inherited.delegate_to else { return };
-        if !self.context.library.is_user_playbook() {
+        if self.context.conventions.has_fixed_hosts {
             return;
         }
         let scope = self.scope(vars);

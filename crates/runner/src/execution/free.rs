@@ -18,10 +18,11 @@ use super::meta::affects_all_hosts;
 use super::perform::{execute_job, plan_job};
 use super::play::{HOST_VARIABLE_MODULES, PlayState};
 use super::task::RUN_ONCE_MODULES;
-use crate::Run;
 use crate::context::RunContext;
 use crate::event::Event;
+use crate::hooks::Hooks;
 use crate::hosts::host::HostRun;
+use crate::run::Run;
 
 /// A host's progress through the play.
 struct HostProgress {
@@ -50,7 +51,7 @@ impl RunningTask {
     }
 }
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Runs `program` independently on each host of `wave`, the indices of the hosts in the current
     /// `serial` batch.
     pub(crate) async fn run_free_strategy(

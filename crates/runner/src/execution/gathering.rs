@@ -11,10 +11,11 @@ use k3sup_rs_core::error::Failure;
 use serde_json::{Map, Value as Json};
 
 use super::play::PlayState;
-use crate::Run;
 use crate::event::{Event, Status, TaskResult};
+use crate::hooks::Hooks;
 use crate::hosts::initial_reads::mark_host_lost;
 use crate::hosts::login::LoginScope;
+use crate::run::Run;
 use crate::variables::vars::PlayVars;
 
 /// The hosts of a play for which gathering facts counts as a task.
@@ -25,7 +26,7 @@ pub(crate) struct Gathering {
     skipped: BTreeSet<usize>,
 }
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Observes the hosts of a play: all of them if it `gathers` facts, otherwise only those that
     /// were not reached at the start of the run.
     pub(crate) async fn observe_play_hosts(

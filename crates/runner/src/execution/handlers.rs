@@ -12,9 +12,10 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::pending;
 use super::play::PlayState;
-use crate::Run;
+use crate::hooks::Hooks;
 use crate::hosts::host::HostRun;
 use crate::hosts::initial_reads::mark_host_lost;
+use crate::run::Run;
 
 impl HostRun {
     /// Returns whether a handler has been notified and has not run yet.
@@ -30,7 +31,7 @@ impl HostRun {
     }
 }
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Runs the notified handlers at the end of a section, which may be the last one of the play.
     pub(crate) async fn flush_after_section(
         &mut self,
@@ -44,7 +45,7 @@ impl Run<'_> {
         for &host_index in wave {
             let Some(host) = self.hosts.get_mut(host_index) else { continue };
             // The restart of a node that has left the play stays pending.
-            if host.ended_play && !self.context.library.is_user_playbook() {
+            if host.ended_play && self.context.conventions.isolates_failures {
                 host.postpone_handlers();
             }
             let is_forced = play_state.force_handlers && host.has_notifications();

@@ -16,8 +16,9 @@ use serde_json::{Map, Value as Json};
 use super::job::{ItemOutcome, ItemStage, Job};
 use super::pending;
 use super::play::PlayState;
-use crate::Run;
 use crate::event::{Event, Status, TaskResult};
+use crate::hooks::Hooks;
+use crate::run::Run;
 
 /// A group of hosts that include the same thing with the same arguments.
 struct IncludeGroup {
@@ -27,7 +28,7 @@ struct IncludeGroup {
     hosts: Vec<usize>,
 }
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Resolves the include `step`, which precedes index `next` in `program`, and inserts its
     /// tasks.
     pub(crate) fn include(

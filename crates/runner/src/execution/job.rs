@@ -19,11 +19,12 @@ pub(crate) use keywords::EvaluatedKeywords;
 use serde_json::{Map, Value as Json, json};
 
 use super::items::LoopIteration;
-use crate::cluster::ClusterState;
 use crate::context::RunContext;
 use crate::event::Status;
+use crate::hooks::Hooks;
 use crate::hosts::host::HostRun;
 use crate::hosts::invalidation::written_path;
+use crate::run::Run;
 use crate::variables::vars::VarScope;
 
 /// A task for one host, or the subset of its items that run on the same host as the same user.
@@ -108,7 +109,7 @@ impl Job {
     /// ordinary failure of the task, which a playbook can ignore or rescue.
     pub(crate) fn abort(&mut self, context: &RunContext<'_>, error: RemoteError) {
         match error {
-            RemoteError::Become { message, hint } if context.library.is_user_playbook() => {
+            RemoteError::Become { message, hint } if !context.conventions.isolates_failures => {
                 let outcome = ItemOutcome { hint, is_final: true, ..ItemOutcome::failed(message) };
                 for item in self.items.iter_mut().filter(|item| item.stage.input().is_some()) {
                     item.stage = ItemStage::Ended(Box::new(outcome.clone()));
@@ -266,56 +267,9 @@ fn condition_to_json(text: &str) -> Json {
 }
 
 /// The inputs needed to prepare a task.
-pub(crate) struct TaskContext<'a, 'c> {
-    pub(crate) context: &'a RunContext<'c>,
-    pub(crate) cluster: &'a ClusterState,
+pub(crate) struct TaskContext<'a, 'run, H: Hooks<'run>> {
+    pub(crate) run: &'a Run<'run, H>,
     pub(crate) scope: &'a VarScope<'a>,
-    pub(crate) hosts: &'a [HostRun],
     /// Whether the task is prepared before its turn, and may never run.
     pub(crate) is_speculative: bool,
-}
-
-/// Makes the modules that manage the cluster default to the host's own node.
-pub(crate) fn fill_node_defaults(
-    cluster: &ClusterState,
-    host: &HostRun,
-    step: &TaskStep,
-    input: &mut ModuleInput,
-) {
-    let Some(location) = cluster.locations.get(host.name()) else { return };
-    let module = step.task.module.name;
-    if module == "pod_probe" || module.starts_with("kube_") {
-        let mut set = |key: &str, value: Json| input.args.insert(key.to_owned(), value);
-        set("api", json!(location.kubernetes.as_ref().and_then(|node| node.api.as_ref())));
-        match (module, &cluster.workloads) {
-            ("kube_nodes", Some(workloads)) => {
-                set("metadata", json!(workloads.nodes));
-            }
-            ("kube_manifests", Some(workloads)) => {
-                set("manifests", json!(workloads.objects));
-                if !cluster.has_working_api() {
-                    set(
-                        "creations",
-                        json!(k3sup_rs_kube::manifests::creations_of_set(&workloads.objects)),
-                    );
-                }
-            }
-            _ => {}
-        }
-    }
-    if matches!(module, "ready" | "member" | "token") {
-        let mut default = |key: &str, value: &str| {
-            input.args.entry(key).or_insert_with(|| value.into());
-        };
-        default("data_dir", &location.layout.data_dir);
-        default("supervisor", &location.supervisor);
-        if let Some(host_name) = input.args.get("node").and_then(Json::as_str) {
-            let name = cluster.node_name(host_name).to_owned();
-            input.args.insert("node".to_owned(), name.into());
-        }
-        if let Some(node) = &location.k3s {
-            let node = serde_json::to_value(node).unwrap_or_default();
-            input.args.insert("k3s".to_owned(), node);
-        }
-    }
 }

@@ -9,9 +9,10 @@ use serde_json::Value as Json;
 use super::job::ItemOutcome;
 use super::play::PlayState;
 use super::task_result::fail_unknown_in_real_run;
-use crate::Run;
 use crate::event::Status;
+use crate::hooks::Hooks;
 use crate::hosts::host::HostRun;
+use crate::run::Run;
 
 /// The actions that affect all hosts. The conditions of the first host decide whether they run.
 const ACTIONS_FOR_ALL_HOSTS: [&str; 5] =
@@ -26,7 +27,7 @@ pub(super) fn affects_all_hosts(step: &TaskStep) -> bool {
     step.task.module.name == "meta" && ACTIONS_FOR_ALL_HOSTS.contains(&action(step))
 }
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Performs the action of `step` if its conditions hold. `wave` holds the indices of the hosts
     /// that run in lockstep.
     pub(crate) async fn run_meta_task(

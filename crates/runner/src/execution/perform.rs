@@ -1,7 +1,6 @@
 //! Plans a job on its target host and executes the plan.
 
 mod attempts;
-mod kubelet_copies;
 mod outcome;
 mod prediction;
 mod time_limits;
@@ -16,18 +15,16 @@ use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_ssh::RemoteError;
 
-pub(crate) use self::kubelet_copies::KubeletCopies;
 use self::outcome::outcome_from_results;
 pub(crate) use self::together::send_together;
 use super::job::{ItemConditions, ItemOutcome, ItemStage, Job, JobItem};
 use super::pending;
-use super::progress::change_with_progress;
 use crate::context::RunContext;
 use crate::event::Status;
+use crate::hooks::TaskRequest;
 use crate::hosts::host::HostRun;
 use crate::hosts::invalidation::altered_by;
 use crate::hosts::reconnect::ChangeOutcome;
-use crate::phases::repair::previous_files;
 
 /// The maximum number of times that a module may request more observations before producing a plan.
 const OBSERVATION_ROUNDS_MAX: usize = 16;
@@ -183,8 +180,8 @@ impl ItemRunner<'_, '_> {
         }
     }
 
-    /// Sends `changes` after those that record their notifications, save the files that they replace, and
-    /// prepare a start of K3s. Also returns the number of these preceding changes.
+    /// Sends `changes` after those that record their notifications, and those that the hooks add. Also
+    /// returns the number of these preceding changes.
     async fn send(
         &mut self,
         changes: Vec<Change>,
@@ -192,20 +189,9 @@ impl ItemRunner<'_, '_> {
         was_in_flight: bool,
     ) -> Result<(usize, ChangeOutcome), RemoteError> {
         let (context, user, host) = (self.context, self.user, &mut *self.host);
-        let mut request = pending::mark_pending(context, host, user, notify, was_in_flight).await?;
-        let saving = Box::pin(previous_files::save_before(context, host, user, notify, &changes));
-        request.extend(saving.await?);
-        let precedes_start = self.step.task.module.name == "reboot"
-            || notify.iter().any(|it| it == previous_files::RESTART);
-        let moving = kubelet_copies::move_aside(context, host, user, &changes, precedes_start);
-        request.extend(Box::pin(moving).await?);
-        let offset = request.len();
-        request.extend(changes);
-        let outcome = Box::pin(change_with_progress(context, host, user, request)).await?;
-        if !matches!(&outcome, ChangeOutcome::Results(all) if all.iter().all(Result::is_ok)) {
-            Box::pin(previous_files::reload(context, host, user)).await?;
-        }
-        Ok((offset, outcome))
+        let markers = pending::mark_pending(context, host, user, notify, was_in_flight).await?;
+        let request = TaskRequest { user, step: self.step, notify, markers, changes };
+        context.hooks.send(context, host, request).await
     }
 
     /// Completes `items`, whose changes were in flight when the connection was lost.

@@ -14,16 +14,14 @@ use serde_json::json;
 use super::gathering::Gathering;
 use super::pending;
 use super::play_keywords::ResolvedKeywords;
+use super::play_setup::LOCALHOST;
 use super::selection::wave_sizes;
 use crate::event::Event;
+use crate::hooks::Hooks;
 use crate::hosts::host::HostRun;
-use crate::phases::repair::prepare_play;
-use crate::phases::servers::target_servers;
-use crate::phases::{prepare_step, repair};
+use crate::run::Run;
 use crate::variables::vars::{PlayVars, VarScope};
 use crate::variables::vars_files::has_templated_vars_files;
-use crate::workloads::volumes::prepare_late_restores;
-use crate::{LOCALHOST, Run, transaction};
 
 /// The modules after which the name of a file in `vars_files` may be a different one.
 pub(super) const HOST_VARIABLE_MODULES: [&str; 4] =
@@ -60,26 +58,25 @@ pub(crate) struct PlayState<'a> {
     warnings: BTreeSet<String>,
 }
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Runs `play` on those of its hosts that are still in the run.
     pub(crate) async fn run_play(&mut self, play: &Play) -> Result<PlayEnd, Failure> {
-        let is_user_defined = self.context.library.is_user_playbook();
-        if is_user_defined {
+        let has_open_hosts = !self.context.conventions.has_fixed_hosts;
+        if has_open_hosts {
             self.use_variable_files_of(play)?;
         }
-        prepare_play(self, play).await;
-        Box::pin(prepare_late_restores(self, play)).await?;
+        H::before_play(self, play).await?;
         let vars = self.play_vars(play, &[])?;
         let keywords = self.resolve_keywords(play, &vars)?;
         let pattern = self.host_pattern(play, &vars)?;
         let names = self.hosts_matching(play, &pattern)?;
-        target_servers(self, play, &vars, &names).await?;
+        H::enlist(self, play, &vars, &names).await?;
         let mut hosts: Vec<usize> = self.active_hosts(&names);
-        if is_user_defined {
+        if has_open_hosts {
             self.report_pattern_mismatch(play, &pattern, hosts.is_empty())?;
         }
         if hosts.is_empty() {
-            if is_user_defined {
+            if has_open_hosts {
                 self.context.warn(format!(
                     "play {}: no host is left for it: none matches, or all matching hosts \
                      have failed",
@@ -107,7 +104,7 @@ impl Run<'_> {
             warnings: BTreeSet::new(),
         };
         let mut gathering = Gathering::default();
-        if is_user_defined {
+        if has_open_hosts {
             let gathers = keywords.gather_facts;
             gathering = self.observe_play_hosts(play, &play_state.vars, gathers, &hosts).await;
         }
@@ -116,14 +113,10 @@ impl Run<'_> {
         }
         self.begin_play(&mut play_state, names, &hosts)?;
         self.sort_hosts(keywords.order, &mut hosts);
-        if repair::follows_plan(play) {
-            self.sort_as_listed(&pattern, &mut hosts);
-        } else if keywords.order == HostOrder::Inventory && !keywords.serial.is_empty() {
-            transaction::canary::sort_agents(self, &mut hosts);
-        }
+        H::sort_hosts(self, play, &pattern, &keywords, &mut hosts);
         let end = self.run_waves(play_state, &keywords, &gathering, hosts).await;
         if !self.context.is_interrupted() {
-            Box::pin(transaction::after_play(self)).await;
+            H::after_play(self).await;
         }
         end
     }
@@ -140,7 +133,7 @@ impl Run<'_> {
         for size in wave_sizes(&keywords.serial, count) {
             if keywords.order == HostOrder::Rolling {
                 let is_first_wave = hosts.len() == count;
-                self.sort_rolling(&mut hosts, is_first_wave).await?;
+                H::sort_rolling(self, &mut hosts, is_first_wave).await?;
             }
             let wave: Vec<usize> = hosts.drain(..size.min(hosts.len())).collect();
             let names = self.host_names(&wave);
@@ -156,8 +149,7 @@ impl Run<'_> {
             {
                 return Ok(PlayEnd::Stop);
             }
-            self.spare_hosts.clear();
-            Box::pin(transaction::after_wave(self)).await?;
+            H::after_wave(self).await?;
             if play_state.has_ended {
                 break;
             }
@@ -172,7 +164,7 @@ impl Run<'_> {
         names: Vec<String>,
         host_indices: &[usize],
     ) -> Result<(), Failure> {
-        let (play, is_user_defined) = (play_state.play, self.context.library.is_user_playbook());
+        let (play, has_open_hosts) = (play_state.play, !self.context.conventions.has_fixed_hosts);
         self.update_hosts(host_indices, |host| {
             if !host.is_out {
                 host.flow = HostFlow::default();
@@ -180,11 +172,11 @@ impl Run<'_> {
             (host.ended_play, host.stopped) = (false, false);
             host.notified.clear();
             host.due_handlers.clear();
-            host.play = is_user_defined.then(|| format!("{}\0{}", play.place.directory, play.name));
+            host.play = has_open_hosts.then(|| format!("{}\0{}", play.place.directory, play.name));
             pending::restore_pending(host, play_state.handlers.tasks());
         });
         let remaining = self.host_names(host_indices);
-        play_state.vars.begin(if is_user_defined { names } else { remaining.clone() }, remaining);
+        play_state.vars.begin(if has_open_hosts { names } else { remaining.clone() }, remaining);
         self.reload_vars_files(play_state, host_indices)
     }
 
@@ -295,7 +287,7 @@ impl Run<'_> {
         if !is_handler && (!self.is_tagged(step) || self.is_before_start(step)) {
             return Ok(());
         }
-        prepare_step(self, step, &play_state.vars, wave).await?;
+        H::before_step(self, step, &play_state.vars, wave).await?;
         if step.task.later.is_some() {
             self.include(play_state, program, next, step, wave, is_handler);
             return Ok(());
@@ -303,8 +295,8 @@ impl Run<'_> {
         if step.task.module.name == "meta" {
             return self.run_meta_task(play_state, program, step, wave, is_handler).await;
         }
-        if step.task.module.name == "node_disruption" && !self.context.library.is_user_playbook() {
-            return transaction::drive(self, play_state, program, step, wave, is_handler).await;
+        if H::drives(self, step) {
+            return H::drive(self, play_state, program, step, wave, is_handler).await;
         }
         let adds_control_node = self.lacks_control_node(step);
         if adds_control_node {
@@ -330,7 +322,7 @@ impl Run<'_> {
             keyword.as_ref().is_some_and(|it| it.text == text)
         };
         (is(&step.inherited.delegate_to, LOCALHOST) || is(&step.inherited.connection, "local"))
-            && !self.context.library.is_user_playbook()
+            && self.context.conventions.has_fixed_hosts
             && self.hosts.iter().all(|host| host.name() != LOCALHOST)
     }
 
@@ -368,27 +360,25 @@ impl Run<'_> {
         let steps = program.steps.iter().skip(next).filter_map(|step| match step {
             // The variables of a built-in task mean nothing to the user.
             ProgramStep::Task(step) => Some(step.task.name.clone())
-                .filter(|name| self.context.library.is_user_playbook() || !name.contains("{{")),
+                .filter(|name| !self.context.conventions.reports_progress || !name.contains("{{")),
             ProgramStep::Flush => None,
         });
         let remaining_plays = self.remaining_plays.iter().map(|name| format!("play {name}"));
         self.context.emit(&Event::Undone { steps: steps.chain(remaining_plays).collect() });
-        let mut hint = "run the same command again to complete the remaining steps".to_owned();
-        if self.transactions.has_open() {
-            hint.push_str("; until then, a node may stay cordoned, and its `after` hook pending");
-        }
-        Failure::new(ExitCode::Interrupted, "interrupted").hint(hint)
+        Failure::new(ExitCode::Interrupted, "interrupted")
+            .hint("run the same command again to complete the remaining steps")
     }
 
+    /// Returns the sources of the variables that tasks with the play's `vars` see now.
     pub(crate) fn scope<'v>(&self, vars: &'v PlayVars) -> VarScope<'v> {
-        let is_user_defined = self.context.library.is_user_playbook();
         let mut cache = self.hostvars_cache.borrow_mut();
-        let (hosts, others) =
-            cache.current(&self.fleet, &self.hosts, &self.cluster, is_user_defined);
+        let own_vars = || H::host_vars(self);
+        let (hosts, others) = cache.current(&self.fleet, &self.hosts, &self.cluster, &own_vars);
         VarScope {
             hosts,
             others,
             play: vars,
+            state_names: H::STATE_VARIABLES,
             run: Arc::clone(&self.special_vars),
             extra: Arc::clone(&self.fleet.extra),
         }

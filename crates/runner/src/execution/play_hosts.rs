@@ -7,10 +7,11 @@ use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::playbook::{HostOrder, Setting};
 
 use super::play::PlayState;
-use crate::Run;
+use crate::hooks::Hooks;
 use crate::hosts::host::HostRun;
+use crate::run::Run;
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Returns the indices of the hosts in `names` that are still in the run. For a user-defined
     /// playbook they are in pattern order, as in Ansible.
     pub(crate) fn active_hosts(&self, names: &[String]) -> Vec<usize> {
@@ -19,7 +20,7 @@ impl Run<'_> {
             active.map(|(host_index, host)| (host.name(), host_index)).collect();
         let mut host_indices: Vec<usize> =
             names.iter().filter_map(|name| active.get(name.as_str()).copied()).collect();
-        if !self.context.library.is_user_playbook() {
+        if self.context.conventions.has_fixed_hosts {
             host_indices.sort_unstable();
         }
         host_indices
@@ -50,14 +51,6 @@ impl Run<'_> {
                 hosts.shuffle(&mut rand::rng());
             }
         }
-    }
-
-    /// Sorts `hosts` by their position in `pattern`, a list of names.
-    pub(super) fn sort_as_listed(&self, pattern: &str, hosts: &mut [usize]) {
-        hosts.sort_by_cached_key(|host_index| {
-            let name = self.hosts.get(*host_index)?.name();
-            pattern.split(',').position(|listed| listed == name)
-        });
     }
 
     pub(crate) fn host_names(&self, host_indices: &[usize]) -> Vec<String> {
@@ -91,7 +84,7 @@ impl Run<'_> {
         reaching: &[usize],
     ) -> Vec<usize> {
         let is_set = !matches!(step.inherited.run_once, None | Some(Setting::Is(false)));
-        if !is_set || play_state.is_free || !self.context.library.is_user_playbook() {
+        if !is_set || play_state.is_free || self.context.conventions.isolates_failures {
             return reaching.to_vec();
         }
         let reaching: HashSet<&usize> = reaching.iter().collect();

@@ -8,7 +8,8 @@ use k3sup_rs_ansible::template::{ErrorKind, OMIT, Reference, Syntax, TemplateErr
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::Value as Json;
 
-use crate::Run;
+use crate::hooks::Hooks;
+use crate::run::Run;
 use crate::variables::vars::PlayVars;
 
 /// The keywords of a play with their templates evaluated and the configuration applied.
@@ -56,16 +57,16 @@ impl From<KeywordError> for Failure {
     }
 }
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Evaluates the keywords of `play`.
     pub(crate) fn resolve_keywords(
         &self,
         play: &Play,
         vars: &PlayVars,
     ) -> Result<ResolvedKeywords, KeywordError> {
-        let is_user_defined = self.context.library.is_user_playbook();
+        let reads_config = !self.context.conventions.is_self_contained;
         let config = &self.context.options.plays.config;
-        let strategy = config.text("DEFAULT_STRATEGY").filter(|_| is_user_defined);
+        let strategy = config.text("DEFAULT_STRATEGY").filter(|_| reads_config);
         let is_free = strategy.is_some_and(|name| is_free_strategy(&name) == Ok(true));
         let gathers = config.text("DEFAULT_GATHERING").as_deref() != Some("explicit");
         let written = &play.keywords;

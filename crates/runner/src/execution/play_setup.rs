@@ -11,8 +11,9 @@ use k3sup_rs_core::yaml::report;
 use serde_json::{Value as Json, json};
 
 use super::play_keywords::KeywordError;
-use crate::Run;
+use crate::hooks::Hooks;
 use crate::hosts::fleet::Fleet;
+use crate::run::Run;
 use crate::variables::vars::PlayVars;
 
 /// The name of the implicit control node host, used if the inventory has no host with this name.
@@ -26,12 +27,12 @@ pub(crate) const LOCAL_HOST_NAMES: [&str; 3] = [LOCALHOST, "127.0.0.1", "::1"];
 pub(crate) fn select<'a>(
     fleet: &'a Fleet,
     pattern: &str,
-    is_user_defined: bool,
+    has_open_hosts: bool,
 ) -> Result<Vec<&'a str>, PatternError> {
-    let mut hosts = fleet.select_among(pattern, is_user_defined)?;
+    let mut hosts = fleet.select_among(pattern, has_open_hosts)?;
     let is_in_inventory = |name: &str| fleet.hosts.iter().any(|host| host.name == name);
     let is_local = |part: &str| LOCAL_HOST_NAMES.contains(&part) && !is_in_inventory(part);
-    if is_user_defined
+    if has_open_hosts
         && (pattern == "::1" || pattern.split([',', ':', ' ']).map(str::trim).any(is_local))
     {
         hosts.push(LOCALHOST);
@@ -39,7 +40,7 @@ pub(crate) fn select<'a>(
     Ok(hosts)
 }
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Reports the errors in the hosts, keywords and files of the plays before any host is
     /// contacted, and the input that has no effect.
     pub(crate) fn check_plays(&self, playbook: &Playbook) -> Result<(), Failure> {
@@ -76,7 +77,7 @@ impl Run<'_> {
     ) -> Result<String, KeywordError> {
         Ok(match self.evaluate_in_play(&play.hosts, vars)? {
             // An empty list is no error in Ansible.
-            Json::String(text) if text.is_empty() && self.context.library.is_user_playbook() => {
+            Json::String(text) if text.is_empty() && !self.context.conventions.has_fixed_hosts => {
                 return Err(KeywordError::empty_hosts(&play.hosts));
             }
             Json::Array(names) => names.iter().map(plain_text).collect::<Vec<_>>().join(","),
@@ -90,8 +91,8 @@ impl Run<'_> {
         play: &Play,
         pattern: &str,
     ) -> Result<Vec<String>, Failure> {
-        let is_user_defined = self.context.library.is_user_playbook();
-        let names = select(&self.fleet, pattern, is_user_defined);
+        let has_open_hosts = !self.context.conventions.has_fixed_hosts;
+        let names = select(&self.fleet, pattern, has_open_hosts);
         let names = names.map_err(|error| KeywordError::invalid(&play.hosts, error))?;
         let is_within_limit = |name: &&str| {
             self.limit.contains(*name)
@@ -132,7 +133,7 @@ impl Run<'_> {
         host_indices: &[usize],
     ) -> Result<PlayVars, Failure> {
         let mut vars = PlayVars::new(layer(&play.vars), self.prompted_vars(play));
-        if self.context.library.is_user_playbook() {
+        if !self.context.conventions.is_self_contained {
             let directory = std::path::absolute(&play.place.directory).unwrap_or_default();
             vars.describe("playbook_dir", json!(directory));
             let sources = self.fleet.origin.as_ref().map(|origin| origin.paths());
@@ -146,7 +147,7 @@ impl Run<'_> {
 
     /// Sets each host's initial connection settings from the first play that targets it.
     pub(crate) fn set_initial_logins(&mut self, playbook: &Playbook) {
-        if !self.context.library.is_user_playbook() {
+        if self.context.conventions.has_fixed_hosts {
             return;
         }
         let mut seen = BTreeSet::new();

@@ -3,9 +3,11 @@
 use k3sup_rs_ansible::playbook::WaveSize;
 use k3sup_rs_ansible::playbook::program::TaskStep;
 
-use crate::{Options, Run};
+use crate::context::Options;
+use crate::hooks::Hooks;
+use crate::run::Run;
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Returns whether `--tags` and `--skip-tags` select this task.
     pub(crate) fn is_tagged(&self, step: &TaskStep) -> bool {
         self.context.options.selects_tags(&step.inherited.tags)

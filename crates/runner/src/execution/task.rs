@@ -18,20 +18,17 @@ use self::lookahead::TaskPosition;
 use super::job::{Job, TaskContext};
 use super::perform::{execute_job, plan_job};
 use super::play::PlayState;
-use super::serial_restart::{can_run_serially, execute_serially};
 use crate::event::Event;
+use crate::hooks::{Hooks, PlannedStep, Review};
 use crate::hosts::host::HostRun;
 use crate::hosts::invalidation::written_path;
-use crate::phases::api_servers::check_spare;
-use crate::phases::bootstrap::bootstrap_plan_changed;
-use crate::phases::quorum::check_safety;
+use crate::run::Run;
 use crate::variables::vars::{PlayVars, VarScope};
-use crate::{Run, transaction};
 
 /// The modules that run once for all hosts, regardless of the task's keywords.
 pub(crate) const RUN_ONCE_MODULES: [&str; 2] = ["add_host", "pause"];
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Runs `step` on those hosts of `wave` that reach it.
     pub(crate) async fn run_task(
         &mut self,
@@ -49,13 +46,7 @@ impl Run<'_> {
         let run_once = self.is_run_once(step, vars, &host_indices);
         let all_hosts = self.hosts_sharing_result(play_state, step, &host_indices);
         if run_once {
-            // A result about the cluster's objects should not carry the name of an agent.
-            if !self.context.library.is_user_playbook()
-                && step.task.module.name.starts_with("kube_")
-            {
-                host_indices
-                    .sort_by_key(|index| !self.hosts.get(*index).is_some_and(HostRun::is_server));
-            }
+            H::sort_candidates(self, step, &mut host_indices);
             host_indices.truncate(1);
         }
         let name = self.display_name(step, vars, &host_indices);
@@ -95,56 +86,37 @@ impl Run<'_> {
         let others: Vec<_> =
             host_indices.iter().copied().filter(|it| !ahead.contains(it)).collect();
         jobs.extend(self.plan_jobs(step, vars, &others).await);
-        check_spare(self, step, &mut jobs).await?;
-        let is_judged = transaction::applies(self);
-        if is_judged {
-            transaction::before_task(self, step, &mut jobs).await?;
-        } else if transaction::drains::resets_some_nodes(self) {
-            Box::pin(transaction::drains::check_before_start(self, &mut jobs)).await;
-        }
-        let mut findings = check_safety(self, &jobs).await?;
-        if findings.is_some() && bootstrap_plan_changed(self, step, vars, host_indices) {
-            jobs = self.plan_jobs(step, vars, host_indices).await;
-            findings = check_safety(self, &jobs).await?;
-        }
-        if is_judged && findings.as_ref().is_none_or(Vec::is_empty) {
-            Box::pin(transaction::before_changes(self, step, &jobs)).await?;
+        let task = PlannedStep { step, vars, hosts: host_indices, is_whole: true };
+        if H::review_jobs(self, task, &mut jobs).await? == Review::Executed {
+            self.forget_stale_observations(step);
+            return Ok(jobs);
         }
         if ahead.is_empty() {
             Box::pin(self.send_ahead(position, step, &mut jobs)).await;
         }
-        self.apply_jobs(&mut jobs, &findings.unwrap_or_default(), step, vars, host_indices).await?;
+        self.apply_jobs(&mut jobs, task).await;
         Ok(jobs)
     }
 
-    /// Executes the planned `jobs`, unless their safety `findings` forbid it.
-    async fn apply_jobs(
-        &mut self,
-        jobs: &mut Vec<Job>,
-        findings: &[SafetyFinding],
-        step: &TaskStep,
-        vars: &PlayVars,
-        host_indices: &[usize],
-    ) -> Result<(), Failure> {
+    /// Executes the planned `jobs`.
+    async fn apply_jobs(&mut self, jobs: &mut Vec<Job>, task: PlannedStep<'_>) {
+        let PlannedStep { step, vars, hosts, .. } = task;
         self.report_planned_warnings(jobs);
-        if !findings.is_empty() && can_run_serially(&self.context, jobs) {
-            execute_serially(self, jobs, step).await?;
+        let throttle = self.shared_keyword(step.inherited.throttle.as_ref(), 0, step, vars, hosts);
+        if self.may_share_files(jobs, throttle) {
+            Box::pin(self.execute_in_turn(jobs, step)).await;
         } else {
-            self.refuse(findings)?;
-            let throttle = step.inherited.throttle.as_ref();
-            let throttle = self.shared_keyword(throttle, 0, step, vars, host_indices);
-            if self.may_share_files(jobs, throttle) {
-                Box::pin(self.execute_in_turn(jobs, step)).await;
-            } else {
-                self.execute_jobs(jobs, step, throttle).await;
-            }
+            self.execute_jobs(jobs, step, throttle).await;
         }
+        self.forget_stale_observations(step);
+    }
+
+    fn forget_stale_observations(&mut self, step: &TaskStep) {
         // A prompt waits too, but has no plan that says so.
         if step.task.module.name == "pause" {
             self.invalidate_all_hosts();
         }
         self.invalidate_other_hosts();
-        Ok(())
     }
 
     /// Returns the hosts of `wave` that reach `step`.
@@ -249,7 +221,7 @@ impl Run<'_> {
         // Servers that start together wait for each other, so none may be queued. In a user-defined
         // playbook, however, `--forks 1` is the usual way to process servers one at a time.
         let min_concurrency =
-            if context.library.is_user_playbook() { 1 } else { self.server_count };
+            if context.conventions.has_fixed_hosts { self.server_count } else { 1 };
         let mut concurrency = context.concurrency(by_target.len().min(min_concurrency));
         if let JobPhase::Execute { throttle: throttle @ 1.. } = phase {
             concurrency = concurrency.min(usize::try_from(throttle).unwrap_or(concurrency));
@@ -266,7 +238,7 @@ impl Run<'_> {
                     // The other jobs of a delegate may edit the same file, so they are planned
                     // when they are executed.
                     if matches!(phase, JobPhase::Plan)
-                        && context.library.is_user_playbook()
+                        && !context.conventions.has_known_effects
                         && job.changes().any(|change| written_path(change).is_some())
                     {
                         break;
@@ -296,18 +268,10 @@ impl Run<'_> {
         self.process_jobs(&mut jobs, JobPhase::Plan, step).await;
         jobs
     }
-}
 
-impl<'c> Run<'c> {
     /// Returns the inputs needed to prepare tasks.
-    pub(crate) fn task_context<'a>(&'a self, scope: &'a VarScope<'a>) -> TaskContext<'a, 'c> {
-        TaskContext {
-            context: &self.context,
-            cluster: &self.cluster,
-            scope,
-            hosts: &self.hosts,
-            is_speculative: false,
-        }
+    pub(crate) fn task_context<'a>(&'a self, scope: &'a VarScope<'a>) -> TaskContext<'a, 'run, H> {
+        TaskContext { run: self, scope, is_speculative: false }
     }
 }
 

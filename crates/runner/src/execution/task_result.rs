@@ -15,12 +15,12 @@ use super::items::render_label;
 use super::job::{ItemOutcome, ItemStage, Job, JobItem};
 use super::play::PlayState;
 use super::result_conditions::vars_with_result;
-use crate::Run;
 use crate::context::RunContext;
-use crate::envelope::Participation;
 use crate::event::{Status, TaskResult};
+use crate::hooks::Hooks;
 use crate::hosts::host::HostRun;
 use crate::hosts::initial_reads::mark_host_lost;
+use crate::run::Run;
 
 /// The modules whose facts become plain variables only.
 const VARIABLE_MODULES: [&str; 2] = ["set_fact", "include_vars"];
@@ -31,7 +31,7 @@ struct FinishedItem {
     outcome: ItemOutcome,
 }
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Records the outcome of the `jobs` of the host at index `owner`, for all `hosts` on whose
     /// behalf it ran.
     pub(crate) fn record_task_result(
@@ -121,13 +121,7 @@ impl Run<'_> {
             self.update_hosts(hosts, |host| {
                 host.last_failure.iter_mut().for_each(|(task, _)| name.clone_into(task));
             });
-            if step.task.module.name == "kube_manifests"
-                && let Some(Participation::Owner(envelope, _)) = self.context.participation
-            {
-                let failed = hosts.iter().filter_map(|index| self.hosts.get(*index));
-                let ended = failed.filter(|host| host.flow.is_dead());
-                envelope.blame_manifests(ended.map(|host| host.name().to_owned()).collect());
-            }
+            H::after_failure(self, step, hosts);
         }
     }
 
@@ -244,9 +238,10 @@ impl Run<'_> {
         wave: &[usize],
     ) {
         // In built-in playbooks, the other hosts continue if a rescue handles the failure on one.
-        let is_user_defined = self.context.library.is_user_playbook();
-        let failed =
-            |host: &HostRun| host.failed_current_step && (is_user_defined || host.flow.is_dead());
+        let isolates_failures = self.context.conventions.isolates_failures;
+        let failed = |host: &HostRun| {
+            host.failed_current_step && (!isolates_failures || host.flow.is_dead())
+        };
         if !wave.iter().any(|host_index| self.hosts.get(*host_index).is_some_and(failed)) {
             return;
         }
@@ -265,11 +260,11 @@ impl Run<'_> {
             if host.failed_current_step || host.is_out || host.flow.is_dead() {
                 continue;
             }
-            if is_user_defined {
-                host.stopped = host.flow.fail(program, step) == FailureOutcome::Nobody;
-            } else {
+            if isolates_failures {
                 host.flow.leave();
                 host.stopped = true;
+            } else {
+                host.stopped = host.flow.fail(program, step) == FailureOutcome::Nobody;
             }
         }
     }

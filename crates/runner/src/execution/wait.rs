@@ -8,11 +8,10 @@ use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json};
 
-use super::progress::WaitProgress;
-use super::readiness::NodeWait;
 use crate::context::RunContext;
+use crate::hooks::AwaitedRead;
 use crate::hosts::host::HostRun;
-use crate::waiter::WaitContext;
+use crate::waiter::{WaitContext, WaitProgress};
 
 /// The interval at which a pause checks for an interruption.
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -88,9 +87,8 @@ async fn wait_once(
         result_fields.insert("user_input".to_owned(), input.into());
         return Ok(Ok(()));
     }
-    if matches!(wait.read, Read::Ready { .. } | Read::K3sReady { .. }) {
-        let wait = NodeWait { context, host, user, read: wait.read.clone(), fails_on_crash };
-        let result = Box::pin(wait.run(limit)).await?;
+    let awaited = AwaitedRead { user, read: &wait.read, limit, fails_on_crash };
+    if let Some(result) = context.hooks.wait(context, host, awaited).await? {
         result_fields.insert("ready".to_owned(), result.is_ok().into());
         return Ok(result);
     }
@@ -114,7 +112,7 @@ async fn wait_once(
             )));
         }
         // The condition of a user's task may be subject to `no_log`.
-        if !context.library.is_user_playbook() {
+        if context.conventions.reports_progress {
             progress.report(context, host.name(), &unmet_condition);
         }
         pause(context, Duration::from_millis(wait.interval_ms).min(remaining)).await;
@@ -165,14 +163,5 @@ pub(crate) async fn pause(context: &impl WaitContext, duration: Duration) {
             INTERRUPT_POLL_INTERVAL.min(duration.saturating_sub(started_at.elapsed())),
         )
         .await;
-    }
-}
-
-/// Returns the service name of the host's node.
-pub(crate) fn node_service(host: &HostRun) -> String {
-    let role = host.fleet.role.unwrap_or(Role::Server);
-    match host.facts() {
-        Some(facts) => Layout::on_host(host.distribution, role, facts).service,
-        None => Layout::new(host.distribution, role, None).service,
     }
 }

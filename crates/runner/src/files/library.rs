@@ -12,17 +12,32 @@ use k3sup_rs_core::fs::expand_home;
 use super::local_files::{LocalContent, LocalFiles};
 use super::python::Python;
 use super::source_files::{display_path, read, source_file};
-use crate::distribution::{embedded_files, playbook_names};
+use crate::conventions::Conventions;
 use crate::hosts::fleet::Fleet;
 use crate::inspect::is_local_host;
+use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_core::error::ExitCode;
+use k3sup_rs_core::error::Failure;
+
+/// The playbooks and templates that are compiled into the program.
+#[derive(Debug)]
+pub struct BuiltIns {
+    /// The path and the content of each.
+    pub files: Vec<(&'static str, &'static str)>,
+    /// Returns the folder with a distribution's own playbooks, if it has one.
+    pub folder_of: fn(Distribution) -> Option<&'static str>,
+    /// How these playbooks depart from Ansible's semantics.
+    pub conventions: Conventions,
+}
 
 /// A source of playbooks and templates.
 #[derive(Clone, Debug)]
 pub struct Library {
     /// The directories whose files override built-in ones, in order of precedence.
     directories: Vec<OverrideDirectory>,
-    /// Whether the playbook being run is user-defined.
-    is_user_defined: bool,
+    built_ins: &'static BuiltIns,
+    /// The conventions of the playbook that is run.
+    pub conventions: Conventions,
     /// The name and text of an in-memory playbook.
     inline_playbook: Option<(String, String)>,
     /// Additional locations of roles and collections, besides the playbook's own.
@@ -47,16 +62,16 @@ pub struct SharedSearchPaths {
 
 /// A directory whose files override built-in ones.
 #[derive(Clone, Debug)]
-pub(super) struct OverrideDirectory {
+pub(crate) struct OverrideDirectory {
     path: PathBuf,
     /// Whether the user specified the directory, in which case its top-level files count too. In
     /// the implicit working directory, only `playbooks`, `templates` and `files` are searched.
-    pub(super) is_explicit: bool,
+    pub(crate) is_explicit: bool,
 }
 
 impl OverrideDirectory {
     /// Returns the candidate paths for the file `name` of this `kind`.
-    pub(super) fn candidates(&self, kind: &str, name: &str) -> Vec<PathBuf> {
+    pub(crate) fn candidates(&self, kind: &str, name: &str) -> Vec<PathBuf> {
         let (top_level, in_subdirectory) = (self.path.join(name), self.path.join(kind).join(name));
         match (self.is_explicit, kind) {
             (true, "playbooks") => vec![top_level, in_subdirectory],
@@ -85,17 +100,22 @@ impl LibraryFile {
 impl Library {
     /// Creates a library in which files in `playbook_dir` (`--playbook-dir`) take precedence, or
     /// else those in `working_dir`.
-    pub fn new(playbook_dir: Option<&Path>, working_dir: &Path) -> Self {
+    pub fn new(
+        built_ins: &'static BuiltIns,
+        playbook_dir: Option<&Path>,
+        working_dir: &Path,
+    ) -> Self {
         let path = playbook_dir.unwrap_or(working_dir).to_owned();
         let directories = vec![OverrideDirectory { path, is_explicit: playbook_dir.is_some() }];
-        Self { directories, ..Self::built_in() }
+        Self { directories, ..Self::built_in(built_ins) }
     }
 
     /// Creates a library with only the built-in files.
-    pub fn built_in() -> Self {
+    pub fn built_in(built_ins: &'static BuiltIns) -> Self {
         Self {
             directories: Vec::new(),
-            is_user_defined: false,
+            built_ins,
+            conventions: built_ins.conventions,
             inline_playbook: None,
             shared: Arc::default(),
             files: LocalFiles::default(),
@@ -107,7 +127,7 @@ impl Library {
     /// Marks the playbook as user-defined, so that a file that shares a built-in file's name does
     /// not count as an override.
     pub fn user_defined(self) -> Self {
-        Self { is_user_defined: true, ..self }
+        Self { conventions: Conventions::default(), ..self }
     }
 
     /// Adds an in-memory playbook. Its files are looked up as if it were in the library's
@@ -142,41 +162,36 @@ impl Library {
         &self.parse_settings
     }
 
-    /// Returns whether the playbook is user-defined (see [`Self::user_defined`]).
-    pub(crate) fn is_user_playbook(&self) -> bool {
-        self.is_user_defined
+    /// Returns whether `name` is the playbook of [`Self::with_playbook`].
+    pub fn is_inline(&self, name: &str) -> bool {
+        self.inline_playbook.as_ref().is_some_and(|(inline_name, _)| inline_name == name)
     }
 
-    /// Returns the command that runs the playbook `name`: `up` for `site.yml`, `token rotate` for
-    /// `token-rotate.yml`, and `play mine.yml` for a user-defined playbook.
-    pub fn command_name(&self, name: &str) -> String {
-        match name.strip_suffix(".yml") {
-            _ if self
-                .inline_playbook
-                .as_ref()
-                .is_some_and(|(inline_name, _)| inline_name == name) =>
-            {
-                name.to_owned()
-            }
-            _ if self.is_user_defined || !Self::is_built_in(name) => format!("play {name}"),
-            Some("site") => "up".to_owned(),
-            Some("verify-quorum") => "verify --quorum-loss".to_owned(),
-            Some("verify-restore") => "verify".to_owned(),
-            Some(command) if command.starts_with("certificate-rotate-ca-") => {
-                "certificate rotate-ca".to_owned()
-            }
-            Some(command) => match command.strip_prefix("secrets-encrypt-") {
-                Some(subcommand) => format!("secrets-encrypt {subcommand}"),
-                None => command.replacen('-', " ", 1),
-            },
-            None => name.to_owned(),
+    /// Finds the playbook `name` for `distribution`.
+    ///
+    /// A built-in playbook that exists only for another distribution is refused.
+    pub fn playbook_for(
+        &self,
+        distribution: Distribution,
+        name: &str,
+    ) -> Result<LibraryFile, Failure> {
+        let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
+        let folder =
+            (self.built_ins.folder_of)(distribution).filter(|_| self.conventions.is_self_contained);
+        let Some(folder) = folder else { return self.playbook(name).map_err(bad_input) };
+        let own_name = format!("{folder}/{name}");
+        let own = self.playbook(&own_name);
+        // An unreadable override is an error, not a reason to use another distribution's playbook.
+        if own.is_ok() || Self::built_in(self.built_ins).playbook(&own_name).is_ok() {
+            return own.map_err(bad_input);
         }
-    }
-
-    /// Returns whether `name` is a built-in playbook, including K3s-only ones.
-    fn is_built_in(name: &str) -> bool {
-        let library = Self::built_in();
-        playbook_names(name).any(|name| library.playbook(&name).is_ok())
+        let playbook = self.playbook(name).map_err(bad_input)?;
+        if playbook.origin == LibraryFile::BUILT_IN {
+            let reason = format!("{name} is not available for `distribution: {folder}`");
+            return Err(bad_input(reason)
+                .hint("available playbooks include site.yml (`up`) and reset.yml (`reset`)"));
+        }
+        Ok(playbook)
     }
 
     /// Returns the playbook `name`, for example `site.yml`.
@@ -193,8 +208,8 @@ impl Library {
     }
 
     /// Returns the directory whose files override built-in ones, if there is one.
-    pub(super) fn override_directory(&self) -> Option<&OverrideDirectory> {
-        self.directories.first().filter(|_| !self.is_user_defined)
+    pub(crate) fn override_directory(&self) -> Option<&OverrideDirectory> {
+        self.directories.first().filter(|_| self.conventions.is_self_contained)
     }
 
     /// Returns whether the user has replaced the built-in playbook file `name`.
@@ -204,10 +219,10 @@ impl Library {
 
     /// Returns the name and the origin of each built-in file that a different one overrides.
     pub(crate) fn overrides(&self) -> Vec<(&'static str, String)> {
-        if self.is_user_defined {
+        if !self.conventions.is_self_contained {
             return Vec::new();
         }
-        let names = embedded_files().filter_map(|(path, _)| path.split_once('/'));
+        let names = self.built_ins.files.iter().filter_map(|(path, _)| path.split_once('/'));
         names
             .filter_map(|(kind, name)| {
                 let found =
@@ -245,7 +260,7 @@ impl Library {
     /// Returns the path of `name` for a task defined at `location`, searching the `kind`
     /// subdirectories and their parents.
     pub fn path_at(&self, kind: &str, name: &str, location: &TaskLocation) -> Option<PathBuf> {
-        if !self.is_user_defined {
+        if self.conventions.is_self_contained {
             return None;
         }
         let name = expand_home(name);
@@ -316,17 +331,17 @@ impl Library {
     /// Returns the file `name` from the disk, or else the embedded one.
     fn find(&self, kind: &str, name: &str) -> Result<LibraryFile, String> {
         if !is_safe_name(name) {
-            let reason = if self.is_user_defined {
-                "there is no such file"
-            } else {
+            let reason = if self.conventions.is_self_contained {
                 "the file name leaves its directory"
+            } else {
+                "there is no such file"
             };
             return Err(reason.to_owned());
         }
         let path = format!("{kind}/{name}");
         let built_in =
-            embedded_files().find(|(embedded_path, _)| *embedded_path == path).map(|(_, text)| {
-                LibraryFile {
+            self.built_ins.files.iter().find(|(embedded_path, _)| *embedded_path == path).map(
+                |(_, text)| LibraryFile {
                     file: SourceFile {
                         name: path.clone(),
                         text: (*text).to_owned(),
@@ -334,11 +349,11 @@ impl Library {
                     },
                     origin: LibraryFile::BUILT_IN.to_owned(),
                     replaces: false,
-                }
-            });
+                },
+            );
         for directory in &self.directories {
             for candidate in directory.candidates(kind, name) {
-                let root = (!self.is_user_defined).then_some(&*directory.path);
+                let root = (self.conventions.is_self_contained).then_some(&*directory.path);
                 if let Some(text) = read(&candidate, root)? {
                     if let Some(built_in) =
                         built_in.as_ref().filter(|embedded| embedded.file.text == text)
@@ -346,71 +361,14 @@ impl Library {
                         return Ok(built_in.clone());
                     }
                     let origin = candidate.display().to_string();
-                    let parent = candidate.parent().filter(|_| self.is_user_defined);
+                    let parent = candidate.parent().filter(|_| !self.conventions.is_self_contained);
                     let directory = parent.map_or_else(String::new, display_path);
                     let file = SourceFile { name: origin.clone(), text, directory };
-                    let replaces = built_in.is_some() && !self.is_user_defined;
+                    let replaces = built_in.is_some() && self.conventions.is_self_contained;
                     return Ok(LibraryFile { file, origin, replaces });
                 }
             }
         }
         built_in.ok_or_else(|| format!("there is no {path}, neither built in nor on disk"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-
-    use super::*;
-
-    #[test]
-    fn a_file_on_disk_wins_and_the_origin_says_so() {
-        let directory = tempfile::tempdir().unwrap();
-        let library = Library::new(None, directory.path());
-        assert_eq!(library.playbook("site.yml").unwrap().origin, "built in");
-        assert_eq!(library.command_name("site.yml"), "up");
-        assert_eq!(library.clone().user_defined().command_name("site.yml"), "play site.yml");
-        assert_eq!(library.command_name("mine.yml"), "play mine.yml");
-        let command = library.command_name("secrets-encrypt-rotate-keys.yml");
-        assert_eq!(command, "secrets-encrypt rotate-keys");
-        fs::create_dir(directory.path().join("playbooks")).unwrap();
-        let path = directory.path().join("playbooks/site.yml");
-        fs::write(&path, "[]").unwrap();
-        let to_library_file = library.playbook("site.yml").unwrap();
-        assert_eq!(
-            (to_library_file.file.text.as_str(), to_library_file.origin),
-            ("[]", path.display().to_string())
-        );
-        fs::write(&path, Library::built_in().playbook("site.yml").unwrap().file.text).unwrap();
-        assert_eq!(library.playbook("site.yml").unwrap().origin, "built in", "the same text");
-        assert!(library.playbook("../x").unwrap_err().contains("leaves"));
-        std::os::unix::fs::symlink("/etc/passwd", directory.path().join("playbooks/p.yml"))
-            .unwrap();
-        assert!(library.playbook("p.yml").unwrap_err().contains("leads out"));
-    }
-
-    #[test]
-    fn every_built_in_playbook_can_be_read() {
-        let library = Library::built_in();
-        // The other files are task lists that playbooks import.
-        let is_playbook = |(path, text): &&(&str, &str)| {
-            path.starts_with("playbooks/")
-                && text.lines().any(|line| {
-                    ["- hosts:", "  hosts:", "- import_playbook:"]
-                        .iter()
-                        .any(|key| line.starts_with(key))
-                })
-        };
-        assert!(embedded_files().filter(is_playbook).count() > 20);
-        for (path, _) in embedded_files().filter(is_playbook) {
-            let name = path.trim_start_matches("playbooks/");
-            let to_library_file = library.playbook(name).unwrap();
-            if let Err(findings) =
-                k3sup_rs_ansible::playbook::parse(&to_library_file.file, &library)
-            {
-                panic!("{}", k3sup_rs_core::yaml::report(&findings));
-            }
-        }
     }
 }

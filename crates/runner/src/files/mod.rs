@@ -6,7 +6,6 @@ mod kubernetes_core;
 pub(crate) mod library;
 pub(crate) mod local_files;
 pub(crate) mod module_content;
-pub(crate) mod overrides;
 pub(crate) mod python;
 pub(crate) mod source_files;
 pub(crate) mod tree;

@@ -6,9 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use k3sup_rs_ansible::modules;
-use k3sup_rs_ansible::modules::{
-    LocalTree, ModuleInput, PUBLIC_VALUES, TreeFile, split_script_line,
-};
+use k3sup_rs_ansible::modules::{LocalTree, ModuleInput, TreeFile, split_script_line};
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::template::{Encoding, Syntax, TemplateError, TemplateFile, Vars, file_error};
 use k3sup_rs_core::vault::is_encrypted;
@@ -52,10 +50,10 @@ pub(crate) fn content(
     input: &mut ModuleInput,
 ) -> ContentResult {
     host.name().clone_into(&mut input.host);
-    input.ones_own = context.library.is_user_playbook();
+    input.ones_own = !context.conventions.has_own_defaults;
     input.is_here = is_local_host(&host.fleet.connection_vars());
-    input.is_registered = context.library.is_user_playbook() && step.task.register.is_some();
-    if context.library.is_user_playbook() && input.is_here {
+    input.is_registered = !context.conventions.has_own_defaults && step.task.register.is_some();
+    if !context.conventions.has_own_defaults && input.is_here {
         input.working_directory = playbook_directory(&step.task.place);
     }
     let spec = step.task.module;
@@ -133,7 +131,9 @@ pub(super) fn supply_template(
     let syntax = syntax(&input.args)
         .map_err(|error| Box::new(ItemOutcome::from_template_error(&error, &step.task.mark)))?;
     // Built-in templates are written for their exact output and need no Ansible-specific handling.
-    let rendered = if context.library.is_user_playbook() {
+    let rendered = if context.conventions.has_own_defaults {
+        context.engine.render_as(&template_file.file.text, vars, syntax)
+    } else {
         let path = std::path::absolute(&template_file.file.name).unwrap_or_default();
         let file = TemplateFile {
             name: src,
@@ -145,8 +145,6 @@ pub(super) fn supply_template(
         let template_vars =
             crate::variables::template_vars::template_vars(&path, input.args.get("dest"), managed);
         context.engine.render_file(file, &vars.clone().with(template_vars), syntax)
-    } else {
-        context.engine.render_as(&template_file.file.text, vars, syntax)
     };
     let rendered = rendered.map_err(|error| {
         let error = file_error(error, input.secrets.contains("content"));
@@ -159,18 +157,6 @@ pub(super) fn supply_template(
     })?;
     if rendered.secret {
         input.secrets.insert("content".to_owned());
-        // One secret in `config` makes every template that reads it secret. Only root uses their files.
-        if !context.library.is_user_playbook()
-            && let Some(Json::String(mode)) = input.args.get_mut("mode")
-            && mode.chars().all(|digit| digit.is_digit(8))
-        {
-            mode.pop();
-            mode.push('0');
-        }
-    }
-    if let Some(participation) = context.participation.filter(|_| context.options.diff) {
-        let values = participation.envelope().public_values();
-        input.args.insert(PUBLIC_VALUES.to_owned(), values.into());
     }
     input.local_mode = tree::file_mode(Path::new(&template_file.file.name));
     let encoding = input.args.get("output_encoding").and_then(Json::as_str);

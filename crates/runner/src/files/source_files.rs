@@ -16,7 +16,7 @@ impl PlaybookSource for Library {
 
     fn read(&self, path: &str) -> Result<Option<SourceFile>, String> {
         let path = expand_home(path);
-        if self.is_user_playbook() && path.is_file() {
+        if !self.conventions.is_self_contained && path.is_file() {
             source_file(&path).map(Some)
         } else {
             Ok(None)
@@ -24,7 +24,7 @@ impl PlaybookSource for Library {
     }
 
     fn list(&self, path: &str) -> Option<Vec<String>> {
-        if !self.is_user_playbook() {
+        if self.conventions.is_self_contained {
             return None;
         }
         let entries = fs::read_dir(expand_home(path)).ok()?;
@@ -47,7 +47,7 @@ impl PlaybookSource for Library {
     }
 
     fn add_plugin_root(&self, directory: &str) {
-        if !self.is_user_playbook() || directory.is_empty() {
+        if self.conventions.is_self_contained || directory.is_empty() {
             return;
         }
         self.python().add_root(Path::new(directory));
@@ -57,11 +57,11 @@ impl PlaybookSource for Library {
     }
 
     fn has_custom_module(&self, name: &str) -> bool {
-        self.is_user_playbook() && self.python().find_custom(name).is_some()
+        !self.conventions.is_self_contained && self.python().find_custom(name).is_some()
     }
 
     fn module(&self, name: &str, location: &TaskLocation) -> Result<String, String> {
-        if !self.is_user_playbook() {
+        if self.conventions.is_self_contained {
             return Err(format!("the module `{name}` is not built in"));
         }
         self.python().source(name, &self.collection_paths(location))

@@ -19,6 +19,7 @@ pub(crate) use self::settings::has_custom_network;
 use crate::address::NodeLocation;
 use crate::event::EventSink;
 use crate::hosts::host::HostRun;
+use crate::policy::new_run;
 use crate::{Job, Run};
 
 type Reply = Result<ReadResult, HostError>;
@@ -32,7 +33,7 @@ pub async fn observe(
     scope: HealthScope,
     sink: &mut dyn EventSink,
 ) -> Result<ClusterHealth, Failure> {
-    let mut run = Run::new(job, sink)?;
+    let mut run = new_run(job, sink)?;
     run.hosts.retain(|host| settings::is_contacted(host.fleet.role, scope));
     run.read_all(vec![vec![Read::Facts]; run.hosts.len()]).await;
     run.cluster.locate_nodes(&run.context.engine, &run.fleet, &run.hosts);

@@ -10,7 +10,6 @@ use k3sup_rs_ansible::playbook::program::{HostFlow, TaskStep};
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_cluster::protocol::{Change, ChangeResult, Facts, HostError, Read, ReadResult};
-use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_ssh::{RemoteError, Session};
 use serde_json::{Map, Value as Json};
 
@@ -22,9 +21,7 @@ use super::run_files::HostRunFiles;
 use crate::context::RunContext;
 use crate::event::HostRecap;
 use crate::execution::job::Job;
-use crate::execution::perform::KubeletCopies;
 use crate::execution::play_setup::LOCALHOST;
-use crate::phases::repair::previous_files::PreviousFiles;
 use crate::variables::host_facts::GatheredFacts;
 
 /// The pseudo-user that identifies the session of an earlier login, which holds the run's lock and
@@ -84,14 +81,10 @@ pub(crate) struct HostRun {
     /// different login.
     lock_login: Option<(FleetHost, Option<String>)>,
     pub(crate) run_files: HostRunFiles,
-    /// The files that a rollback would restore, if the run may roll the node back.
-    pub(crate) previous_files: Option<PreviousFiles>,
-    /// K3s's copies of the kubelet's configuration.
-    pub(crate) kubelet_copies: KubeletCopies,
+    /// What the hooks keep about the host.
+    pub(crate) extensions: http::Extensions,
     /// The name and the message of the last task that has failed.
     pub(crate) last_failure: Option<(String, String)>,
-    /// The read that tells why the host's node is not ready.
-    pub(crate) ready_read: Option<Read>,
     /// The most recently gathered facts.
     pub(crate) gathered: GatheredFacts,
     /// The handler names that tasks have notified in this play.
@@ -177,10 +170,8 @@ impl HostRun {
             observed_as: None,
             lock_login: None,
             run_files: HostRunFiles::default(),
-            previous_files: None,
-            kubelet_copies: KubeletCopies::default(),
+            extensions: http::Extensions::new(),
             last_failure: None,
-            ready_read: None,
             gathered: GatheredFacts::default(),
             changes: Vec::new(),
             predicted: Vec::new(),
@@ -204,12 +195,6 @@ impl HostRun {
 
     pub(crate) fn is_server(&self) -> bool {
         self.fleet.role == Some(Role::Server)
-    }
-
-    /// Returns whether the expression `condition` is true for the host's inventory variables.
-    pub(crate) fn satisfies(&self, context: &RunContext<'_>, condition: &str) -> bool {
-        let expression = format!("1 if ({condition}) else 0");
-        eval_host_var(&context.engine, &self.fleet.vars, &expression).is_some_and(|it| it == "1")
     }
 
     /// Shows `warning`, unless it has been shown for this host.
@@ -341,7 +326,7 @@ impl HostRun {
         }
         // Any task that creates a file needs this, and would otherwise spend a round trip on it.
         let is_known = self.host_state.has(&umask) || pending_reads.contains(&umask);
-        if context.library.is_user_playbook() && !is_known {
+        if !context.conventions.has_own_defaults && !is_known {
             pending_reads.push(umask);
         }
         let responses = match self.session(context, user).await?.read(pending_reads.clone()).await {

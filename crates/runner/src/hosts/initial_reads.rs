@@ -10,42 +10,16 @@ use k3sup_rs_cluster::protocol::Read;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_ssh::RemoteError;
 
-use crate::cluster_variables::complete_cluster_variables;
 use crate::event::{Event, Status, TaskResult};
 use crate::execution::items::loop_iterations;
-use crate::execution::job;
-use crate::firewall_rules::prepare_firewall_rules;
+use crate::hooks::Hooks;
 use crate::inspect::has_connection;
-use crate::node_names::warn_about_kept_names;
-use crate::phases::addresses::plan_addresses;
-use crate::phases::has_phase;
-use crate::phases::servers::select_participants;
-use crate::phases::virtual_ip::prepare_virtual_ip;
+use crate::run::Run;
 use crate::variables::vars::{PlayVars, VarScope};
-use crate::{Phase, Run};
 
-/// The maximum size of a fence file to read.
-const FENCE_BYTES_MAX: u64 = 64 * 1024;
-
-impl Run<'_> {
-    /// Connects to the hosts that take part and observes them: first their facts, then everything
-    /// that the playbook's tasks need to read.
-    pub(crate) async fn gather(&mut self, playbook: &Playbook) -> Result<(), Failure> {
-        self.set_initial_logins(playbook);
-        let participates = select_participants(self, playbook);
-        let facts =
-            |participates: &bool| if *participates { vec![Read::Facts] } else { Vec::new() };
-        self.read_all(participates.iter().map(facts).collect()).await;
-        // A host that was observed before may have this run's own lock and markers by now.
-        let is_new: Vec<bool> = self.hosts.iter().map(|host| !host.run_files.has_paths()).collect();
-        for (host, _) in self.hosts.iter_mut().zip(&is_new).filter(|(_, is_new)| **is_new) {
-            host.locate_run_files();
-        }
-        self.cluster.locate_nodes(&self.context.engine, &self.fleet, &self.hosts);
-        complete_cluster_variables(self)?;
-        warn_about_kept_names(self);
-        self.prepare_distribution().await?;
-        prepare_firewall_rules(self)?;
+impl<'run, H: Hooks<'run>> Run<'run, H> {
+    /// Returns, for each host, the reads of the tasks of `playbook` that are known in advance.
+    pub(crate) fn task_reads(&self, playbook: &Playbook) -> Vec<Vec<Read>> {
         let programs: Vec<(Vec<usize>, PlayProgram, PlayVars)> = playbook
             .plays
             .iter()
@@ -68,45 +42,7 @@ impl Run<'_> {
                 }
             }
         }
-        for ((host, planned_reads), _) in self
-            .hosts
-            .iter()
-            .zip(&mut planned_reads)
-            .zip(&participates)
-            .filter(|(_, participates)| **participates)
-        {
-            if let Some(location) = self.cluster.locations.get(host.name()) {
-                if has_phase(self, Phase::ObserveCluster) {
-                    planned_reads.extend(location.state_reads());
-                    planned_reads.extend(crate::envelope::reads(host, location));
-                    if host.fleet.role != Some(Role::LoadBalancer) {
-                        planned_reads.push(location.config_read());
-                        planned_reads.extend(crate::transaction::reads(&location.layout));
-                    }
-                }
-                planned_reads.extend(crate::token::reads(&location.layout));
-                if has_phase(self, Phase::ResolveRelease) {
-                    planned_reads
-                        .extend(crate::distribution::node_reads(location).installed_release());
-                }
-                if host.fleet.role == Some(Role::Server) {
-                    planned_reads.push(fence_read(&location.layout.data_dir));
-                    planned_reads.extend(crate::phases::virtual_ip::reads(host));
-                }
-            }
-            if host.run_files.has_paths() {
-                planned_reads.extend(host.run_files.reads());
-            }
-        }
-        self.read_all(planned_reads).await;
-        prepare_virtual_ip(self);
-        if has_phase(self, Phase::ObserveCluster) {
-            plan_addresses(self).await;
-        }
-        let new_hosts = self.hosts.iter_mut().zip(is_new).filter(|(_, is_new)| *is_new);
-        let tasks = new_hosts.map(|(host, _)| host.read_run_files(&self.context));
-        self.context.for_all_hosts(tasks).await;
-        Ok(())
+        planned_reads
     }
 
     /// Returns the reads for `step`, as far as its arguments are known. Arguments that cannot be
@@ -132,7 +68,7 @@ impl Run<'_> {
             let module = step.task.module;
             let input = plan::prepare(engine, module, &step.task.args, &[], &vars, true);
             if let Ok(mut input) = input {
-                job::fill_node_defaults(&self.cluster, host, step, &mut input);
+                H::complete_input(self, host, step, &mut input);
                 reads.extend((module.observe)(&input.args));
             }
         }
@@ -161,29 +97,6 @@ impl Run<'_> {
             }
         }
     }
-
-    /// Rereads the servers' disk and node state where changes have made it stale.
-    pub(crate) async fn refresh_cluster(&mut self) {
-        let reads = self
-            .hosts
-            .iter()
-            .map(|host| match self.cluster.locations.get(host.name()) {
-                Some(location) if host.fleet.role == Some(Role::Server) => {
-                    location.state_reads().to_vec()
-                }
-                _ => Vec::new(),
-            })
-            .collect();
-        self.read_all(reads).await;
-        if !self.cluster.has_ca() {
-            self.cluster.update_ca_hash(&self.hosts);
-        }
-    }
-}
-
-/// Returns the read that detects whether a server is fenced.
-pub(crate) fn fence_read(data_dir: &str) -> Read {
-    Read::File { path: format!("{data_dir}/{FENCE_PATH}"), bytes_max: FENCE_BYTES_MAX }
 }
 
 /// Removes a host from the run because it is unreachable or denies access.

@@ -11,8 +11,9 @@ use k3sup_rs_cluster::protocol::{Change, PathKind, Read, ReadResult};
 
 use super::host::HostRun;
 use super::quick_change::path_of_quick_change;
-use crate::Run;
+use crate::hooks::Hooks;
 use crate::inspect::is_local_host;
+use crate::run::Run;
 
 /// The control node's machine ID, which is available before any facts are gathered.
 static LOCAL_MACHINE_ID: LazyLock<String> = LazyLock::new(|| {
@@ -121,7 +122,7 @@ impl HostRun {
     }
 }
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Invalidates the observations that the lookups since the last call may have made stale.
     pub(crate) fn invalidate_after_lookups(&mut self) {
         if self.context.control_node.as_ref().is_some_and(|node| node.take_side_effects()) {
@@ -134,7 +135,7 @@ impl Run<'_> {
 
     /// Invalidates what a user's playbook has read on any host.
     pub(crate) fn invalidate_all_hosts(&mut self) {
-        for host in self.hosts.iter_mut().filter(|_| self.context.library.is_user_playbook()) {
+        for host in self.hosts.iter_mut().filter(|_| !self.context.conventions.has_known_effects) {
             host.invalidate_all();
             host.connect_error = None;
         }
@@ -143,7 +144,7 @@ impl Run<'_> {
     /// Invalidates the observations of hosts that the last task may have changed indirectly.
     pub(crate) fn invalidate_other_hosts(&mut self) {
         self.invalidate_after_lookups();
-        if self.context.library.is_user_playbook() && self.hosts.len() > 1 {
+        if !self.context.conventions.has_known_effects && self.hosts.len() > 1 {
             self.invalidate_written_files();
         }
         let mut changes_by_machine: HashMap<Option<String>, Vec<(usize, Vec<Change>)>> =

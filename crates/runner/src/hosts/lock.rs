@@ -14,7 +14,6 @@ use super::host::HostRun;
 use super::lock_renewal::HeldLocks;
 use super::run_files::{HOLDER_BYTES_MAX, LOCK_PATH};
 use crate::context::RunContext;
-use crate::envelope::Participation;
 use crate::operator::owner;
 
 /// The lifetime of a lock that is no longer renewed, in milliseconds. It exceeds the longest step,
@@ -91,12 +90,12 @@ impl RunLock {
         hosts: &mut [HostRun],
     ) -> Result<(), Failure> {
         // A built-in playbook runs only commands that change nothing in check mode.
-        if self.is_acquired || (context.options.check && !context.library.is_user_playbook()) {
+        if self.is_acquired || (context.options.check && context.conventions.has_known_effects) {
             return Ok(());
         }
         let usable = |host: &HostRun| host.run_files.has_paths() && !host.is_out;
         let is_cluster = hosts.iter().any(HostRun::is_server);
-        let locks_all = context.library.is_user_playbook()
+        let locks_all = !context.conventions.has_fixed_hosts
             || !hosts.iter().any(|host| host.is_server() && usable(host));
         let mut to_lock: Vec<_> = hosts.iter_mut().enumerate().collect();
         to_lock.retain(|(host_index, host)| {
@@ -129,9 +128,8 @@ impl RunLock {
             return Err(failure);
         }
         self.is_acquired = true;
-        // A supervisor renews the lock of its steps, and a user's playbook may change its own login.
-        let is_step = matches!(context.participation, Some(Participation::Step(_)));
-        if !is_step && !context.library.is_user_playbook() {
+        // A playbook that changes its own login could not renew the lock in another session.
+        if context.conventions.has_fixed_hosts && !context.hooks.lock_terms().is_renewed_elsewhere {
             self.held.set(hosts);
         }
         Ok(())
@@ -202,7 +200,7 @@ impl RunLock {
 
 /// Returns whether the run's command holds the lock on `host` beyond the end of the run.
 fn is_borrowed(context: &RunContext<'_>, host: &HostRun) -> bool {
-    context.participation.is_some_and(|it| it.envelope().holds_lock(host.name()))
+    context.hooks.keeps_lock(host.name())
 }
 
 /// Returns whether the run `id` holds the lock on `host`, and is not known to have died.
@@ -221,7 +219,7 @@ async fn lock(context: &RunContext<'_>, host: &mut HostRun) -> Result<(), Failur
         holder: LockHolder {
             id: holder_id(context),
             owner: owner(),
-            purpose: context.purpose.clone(),
+            purpose: context.hooks.lock_terms().purpose.clone(),
             ..LockHolder::default()
         },
         ttl_ms: TTL_MS,
@@ -282,7 +280,7 @@ fn pid_namespace_id() -> Option<String> {
 
 /// Returns the lock holder ID, which all runs of a command share.
 pub(crate) fn holder_id(context: &RunContext<'_>) -> String {
-    qualified_holder_id(context.participation.map_or(&context.id, |it| &it.envelope().id))
+    qualified_holder_id(&context.hooks.lock_terms().id)
 }
 
 fn qualified_holder_id(id: &str) -> String {

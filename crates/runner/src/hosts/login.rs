@@ -10,8 +10,9 @@ use serde_json::Value as Json;
 
 use super::host::HostRun;
 use super::ssh_arguments;
-use crate::Run;
 use crate::context::RunContext;
+use crate::hooks::Hooks;
+use crate::run::Run;
 use crate::variables::vars::PlayVars;
 
 /// Ansible's connection variables that would change how a task runs, but are not supported.
@@ -25,7 +26,7 @@ const IGNORED_VARIABLES: [&str; 7] = [
     "ansible_sudo_chdir",
 ];
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Switches the hosts at `host_indices` to the connection settings of `play`.
     pub(crate) fn log_in_for_play(&mut self, play: &Play, vars: &PlayVars, host_indices: &[usize]) {
         let scope = self.scope(vars);
@@ -47,7 +48,7 @@ impl Run<'_> {
         let inherited = &step.inherited;
         let is_local =
             inherited.connection.as_ref().is_some_and(|value| value.text.ends_with("local"));
-        if !self.context.library.is_user_playbook() || inherited.delegate_to.is_some() || is_local {
+        if self.context.conventions.has_fixed_hosts || inherited.delegate_to.is_some() || is_local {
             return;
         }
         let scope = self.scope(vars);

@@ -11,6 +11,7 @@ use k3sup_rs_distribution::settings::eval_host_var;
 use super::{Phase, has_phase};
 use crate::Run;
 use crate::hosts::host::HostRun;
+use crate::observe::ClusterRun as _;
 
 /// Finds the changed addresses. Hosts are read again only if their nodes do not respond.
 pub(crate) async fn plan_addresses(run: &mut Run<'_>) {

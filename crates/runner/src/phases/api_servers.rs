@@ -14,6 +14,7 @@ use crate::execution::job::{ItemOutcome, ItemStage, Job};
 use crate::execution::wait::pause;
 use crate::health::observe_health;
 use crate::hosts::host::HostRun;
+use crate::observe::ClusterRun as _;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -85,7 +86,7 @@ pub(crate) async fn check_spare(
             if !matches!(state, Some("spare" | "api_spare")) {
                 continue;
             }
-            let is_first = run.spare_hosts.insert(job.owner);
+            let is_first = run.policy.spare_hosts.insert(job.owner);
             let mut finding = check_api_remains(run, &[job.owner]).await;
             if finding.is_none() && state == Some("spare") {
                 finding = check_peer_ports(run, &[job.owner]).await;

@@ -9,11 +9,13 @@ use super::Phase;
 use super::demand::phases_of_step;
 use crate::Run;
 use crate::envelope::Participation;
+use crate::observe::ClusterRun as _;
 use crate::variables::vars::PlayVars;
 
 /// Makes the decision from the observed state, or records what prevents it.
 pub(super) fn plan_bootstrap(run: &mut Run<'_>) {
-    run.bootstrap_obstacles = run.cluster.plan_bootstrap(&run.hosts).err().unwrap_or_default();
+    run.policy.bootstrap_obstacles =
+        run.cluster.plan_bootstrap(&run.hosts).err().unwrap_or_default();
     if let Some(plan) = &run.cluster.plan {
         run.report_findings(&plan.warnings, false);
     }
@@ -21,8 +23,8 @@ pub(super) fn plan_bootstrap(run: &mut Run<'_>) {
 
 /// Refuses the run if the decision could not be made.
 pub(super) fn check_bootstrap(run: &Run<'_>) -> Result<(), Failure> {
-    let findings = &run.bootstrap_obstacles;
-    let envelope = run.context.participation.map(Participation::envelope);
+    let findings = &run.policy.bootstrap_obstacles;
+    let envelope = run.policy.participation.map(Participation::envelope);
     let mut remedies = findings.iter().map(|finding| {
         envelope.and_then(|it| it.remedy_for(finding.rule)).unwrap_or_else(|| finding.remedy())
     });

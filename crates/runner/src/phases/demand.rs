@@ -10,20 +10,14 @@ use k3sup_rs_core::error::Failure;
 
 use super::{CLUSTER_STATE, Phase, has_cluster};
 use crate::Run;
-use crate::cluster::VARS_AFTER_OBSERVATION;
+use crate::cluster::STATE_VARIABLES;
+use crate::observe::ClusterRun as _;
 use crate::variables::references::loop_variables;
 use crate::variables::vars::PlayVars;
 use crate::variables::vars_files::has_templated_vars_files;
 
 /// The prefix of the names that a playbook does not use for its own variables.
 const PREFIX: &str = "k3sup_";
-
-/// Returns the names of the variables that describe the whole cluster.
-pub(crate) fn state_variables() -> impl Iterator<Item = &'static str> {
-    let others =
-        ["servers", "openings", "k3sup_firewall_rules", "k3sup_api_host", "k3sup_api_servers"];
-    VARS_AFTER_OBSERVATION.iter().copied().chain(others)
-}
 
 /// The variables that earlier tasks will have set when a task runs.
 #[derive(Default)]
@@ -56,7 +50,7 @@ pub(super) fn phases_of_playbook(
     run: &Run<'_>,
     playbook: &Playbook,
 ) -> Result<Vec<Phase>, Failure> {
-    let is_user_defined = run.context.library.is_user_playbook();
+    let is_user_defined = !run.policy.is_operation;
     let (mut phases, mut assigned) = (Vec::new(), Assigned::default());
     for play in playbook.plays.iter().filter(|_| has_cluster(run)) {
         let hosts = if is_user_defined {
@@ -144,7 +138,7 @@ fn phases_of_variable(run: &Run<'_>, reference: &Reference, assigned: &Assigned)
             &[]
         }
         name if run.provisioner().release_variable() == Some(name) => &[Phase::ResolveRelease],
-        name if state_variables().any(|it| it == name) => &[],
+        name if STATE_VARIABLES.contains(&name) => &[],
         _ => return Vec::new(),
     };
     [CLUSTER_STATE, further].concat()

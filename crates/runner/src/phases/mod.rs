@@ -10,9 +10,12 @@ pub(crate) mod bootstrap;
 mod cluster_dns;
 mod demand;
 mod eviction;
+pub(crate) mod jobs;
 pub(crate) mod outages;
 pub(crate) mod quorum;
 pub(crate) mod repair;
+pub(crate) mod rolling;
+pub(crate) mod serial_restart;
 pub(crate) mod server_roles;
 pub(crate) mod servers;
 pub(crate) mod shared_settings;
@@ -20,13 +23,11 @@ pub(crate) mod virtual_ip;
 
 use std::collections::BTreeSet;
 
-pub(crate) use demand::state_variables;
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_distribution::RunState as _;
 
 use self::addresses::check_addresses;
 use self::bootstrap::{check_bootstrap, plan_bootstrap};
@@ -38,6 +39,8 @@ use self::outages::{Requirement, RestartKind, require};
 use self::servers::check_fences;
 use self::virtual_ip::check_virtual_ip;
 use crate::Run;
+use crate::distribution::Provisioning;
+use crate::observe::ClusterRun as _;
 use crate::preflight::{check_release_requirements, preflight, warn_about_snapshots};
 use crate::preview::config_check::check_planned_configuration;
 use crate::token::{choose_token, mask_tokens};
@@ -90,12 +93,12 @@ impl Phase {
 pub(crate) const CLUSTER_STATE: &[Phase] = &[Phase::ObserveCluster, Phase::FindToken];
 
 pub(crate) fn has_phase(run: &Run<'_>, phase: Phase) -> bool {
-    run.phases.contains(&phase)
+    run.policy.phases.contains(&phase)
 }
 
 /// Returns whether tasks see the cluster's variables.
 fn has_cluster(run: &Run<'_>) -> bool {
-    run.server_count > 0 || !run.context.library.is_user_playbook()
+    run.server_count > 0 || run.policy.is_operation
 }
 
 /// Observes the hosts, and runs the `listed` phases and those that `playbook` needs.
@@ -104,12 +107,12 @@ pub(crate) async fn start(
     playbook: &Playbook,
     listed: &[Phase],
 ) -> Result<(), Failure> {
-    run.phases = phases_of_playbook(run, playbook)?.into_iter().collect();
-    run.phases.extend(listed);
-    if !run.phases.is_empty() {
-        run.phases.insert(Phase::ObserveCluster);
+    run.policy.phases = phases_of_playbook(run, playbook)?.into_iter().collect();
+    run.policy.phases.extend(listed);
+    if !run.policy.phases.is_empty() {
+        run.policy.phases.insert(Phase::ObserveCluster);
     }
-    run_phases(run, playbook, run.phases.clone()).await
+    run_phases(run, playbook, run.policy.phases.clone()).await
 }
 
 /// Provides what `step` is about to read on the hosts of `wave`.
@@ -119,7 +122,7 @@ pub(crate) async fn prepare_step(
     vars: &PlayVars,
     wave: &[usize],
 ) -> Result<(), Failure> {
-    let is_user_defined = run.context.library.is_user_playbook();
+    let is_user_defined = !run.policy.is_operation;
     if !has_cluster(run) || (!is_user_defined && run.cluster.has_ca()) {
         return Ok(());
     }
@@ -140,12 +143,12 @@ pub(crate) async fn prepare_step(
 pub(crate) async fn add_phases(run: &mut Run<'_>, needed: &[Phase]) -> Result<(), Failure> {
     let mut added: BTreeSet<Phase> =
         needed.iter().copied().filter(|phase| !has_phase(run, *phase)).collect();
-    if added.is_empty() || run.server_count == 0 || !run.context.library.is_user_playbook() {
+    if added.is_empty() || run.server_count == 0 || run.policy.is_operation {
         return Ok(());
     }
-    run.phases.extend(&added);
+    run.policy.phases.extend(&added);
     // The token's checks depend on the other phases, so they are repeated.
-    added.extend(run.phases.range(Phase::FindToken..=Phase::RequireToken));
+    added.extend(run.policy.phases.range(Phase::FindToken..=Phase::RequireToken));
     run_phases(run, &no_plays(), added).await
 }
 
@@ -180,7 +183,7 @@ async fn run_phase(run: &mut Run<'_>, phase: Phase, playbook: &Playbook) -> Resu
         Phase::ResolveRelease if !run.context.options.past_fence => {
             hash_release_files(run);
             let applies_settings = has_phase(run, Phase::CheckBootstrap);
-            run.provisioner().check_release(run, applies_settings).await?;
+            run.provisioner().check_release(&mut Provisioning(run), applies_settings).await?;
             check_release_requirements(run).await?;
         }
         Phase::CheckBootstrap => check_bootstrap(run)?,
@@ -191,7 +194,7 @@ async fn run_phase(run: &mut Run<'_>, phase: Phase, playbook: &Playbook) -> Resu
         Phase::PlanRollout => plan_rollout(run),
         Phase::ReadWorkloads => prepare_workloads(run).await?,
         Phase::CheckConfiguration => {
-            run.planned_files = check_planned_configuration(run, playbook)?;
+            run.policy.planned_files = check_planned_configuration(run, playbook)?;
         }
         Phase::CheckSnapshots => warn_about_snapshots(run),
         Phase::RequireServers => require(run, Requirement::ServersForTargets).await?,

@@ -20,6 +20,7 @@ use super::{CLUSTER_STATE, add_phases};
 use crate::Run;
 use crate::execution::job::Job;
 use crate::hosts::host::HostRun;
+use crate::observe::ClusterRun as _;
 
 /// The timeouts of the successive probes of a port, since one slow reply is no fault.
 const PROBE_TIMEOUTS_MS: [u64; 2] = [3_000, 15_000];

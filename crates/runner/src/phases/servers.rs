@@ -12,13 +12,13 @@ use k3sup_rs_core::error::Failure;
 use super::{Phase, has_phase, no_plays, run_phases};
 use crate::Run;
 use crate::hosts::host::HostRun;
-use crate::hosts::initial_reads::fence_read;
+use crate::observe::fence_read;
 use crate::variables::vars::PlayVars;
 
 /// Returns whether each host is observed: those that `playbook` targets, the nodes that have
 /// been observed before, and with [`Phase::ObserveCluster`] all servers.
 pub(crate) fn select_participants(run: &mut Run<'_>, playbook: &Playbook) -> Vec<bool> {
-    if !run.context.library.is_user_playbook() {
+    if run.policy.is_operation {
         return vec![true; run.hosts.len()];
     }
     let targets: BTreeSet<String> =

@@ -20,6 +20,7 @@ use crate::Run;
 use crate::context::RunContext;
 use crate::hosts::fleet::FleetHost;
 use crate::hosts::host::HostRun;
+use crate::observe::ClusterRun as _;
 
 /// Prints the neighbour table's entry for `$1`, once the kernel has tested an old one again.
 const NEIGHBOUR_SCRIPT: &str = r#"PATH=$PATH:/usr/sbin:/sbin

@@ -11,6 +11,7 @@ use super::planned_files::{PlannedFile, visit_planned_files};
 use crate::Run;
 use crate::context::RunContext;
 use crate::hosts::host::HostRun;
+use crate::observe::ClusterRun as _;
 
 /// The content of a host's files, by path. This is also the order in which a node reads them.
 pub(crate) type HostFiles = BTreeMap<String, String>;

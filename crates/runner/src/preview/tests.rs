@@ -49,7 +49,7 @@ fn render(text: &str, host: &str, template: &str, with: &[(&str, serde_json::Val
     let vars: BTreeMap<String, Var> = with.iter().map(plain).collect();
     let secrets = vars.get("with_token") == Some(&Var::Plain(true.into()));
     let request = PreviewRequest { host, template, vars, secrets };
-    match preview(&fleet, &Library::built_in(), request) {
+    match preview(&fleet, &Library::built_in(&BUILT_INS), request) {
         Ok(preview) => preview.text,
         Err(failure) => panic!("{failure}"),
     }
@@ -171,7 +171,7 @@ fn a_secret_is_shown_only_when_asked_for_and_what_is_missing_is_named() {
     let fleet = fleet(&inventory, Secret::default());
     let (template, vars) = ("keepalived.conf.j2", BTreeMap::new());
     let request = PreviewRequest { host: "lb1", template, vars, secrets: false };
-    let error = preview(&fleet, &Library::built_in(), request).unwrap_err().to_string();
+    let error = preview(&fleet, &Library::built_in(&BUILT_INS), request).unwrap_err().to_string();
     assert!(error.contains("set loadbalancer_interface"), "{error}");
 }
 

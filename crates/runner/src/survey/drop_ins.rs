@@ -138,7 +138,7 @@ pub(super) fn overridden_changes(
     layout: &Layout,
     reader: &mut Reader<'_>,
 ) -> Vec<String> {
-    let Some(planned) = run.planned_files.get(host.name()) else { return Vec::new() };
+    let Some(planned) = run.policy.planned_files.get(host.name()) else { return Vec::new() };
     let parse = |path: &str, text: &str| Some(yaml::parse(path, text).ok()?.root().to_json());
     let mut changes = serde_json::Map::new();
     for (path, text) in planned.iter().filter(|it| it.0.starts_with(&layout.config_file)) {

@@ -29,7 +29,8 @@ use crate::cluster::ClusterState;
 use crate::context::RunContext;
 use crate::firewall_rules::manages_firewall;
 use crate::hosts::host::HostRun;
-use crate::hosts::initial_reads::fence_read;
+use crate::observe::ClusterRun as _;
+use crate::observe::fence_read;
 use crate::phases::repair::process::{
     process_age_s, process_read, restart_count, restart_count_read,
 };

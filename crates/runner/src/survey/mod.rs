@@ -29,8 +29,10 @@ use k3sup_rs_distribution::settings::eval_host_var;
 use self::network::survey_network;
 use super::Run;
 use crate::cluster::ClusterState;
+use crate::distribution::Provisioning;
 use crate::hosts::host::HostRun;
 use crate::hosts::initial_reads::mark_host_lost;
+use crate::observe::ClusterRun as _;
 
 /// The measurements to take on a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -192,9 +194,9 @@ fn host_observation(
 
 /// Returns the settings that must be equal on all servers but differ. K3s's settings were
 /// already compared when the hosts were first observed.
-pub(super) fn differences(run: &Run<'_>) -> Vec<String> {
+pub(super) fn differences(run: &mut Run<'_>) -> Vec<String> {
     let mut differences = run.cluster.differences.clone();
-    differences.extend(run.provisioner().preflight_differences(run));
+    differences.extend(run.provisioner().preflight_differences(&Provisioning(run)));
     differences
 }
 

@@ -10,6 +10,7 @@ use super::reader::Reader;
 use crate::address::NodeLocation;
 use crate::distribution::node_reads;
 use crate::hosts::host::HostRun;
+use crate::node::satisfies;
 use crate::phases::has_phase;
 use crate::variables::vars::PlayVars;
 use crate::{Phase, Run};
@@ -92,11 +93,11 @@ pub(super) fn unmet_prerequisites(
     }
     let has_selinux = !facts.selinux.is_empty();
     let needs = Needs {
-        virtual_ip: host.is_server() && host.satisfies(&run.context, "api_vip is defined"),
+        virtual_ip: host.is_server() && satisfies(&run.context, host, "api_vip is defined"),
         policy: is_suse
             && has_selinux
             && location.k3s.is_some()
-            && host.satisfies(&run.context, "k3sup_setting('k3s_selinux') | bool"),
+            && satisfies(&run.context, host, "k3sup_setting('k3s_selinux') | bool"),
         has_selinux,
     };
     if !needs.virtual_ip && !needs.policy {

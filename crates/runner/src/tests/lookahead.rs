@@ -101,7 +101,7 @@ fn run_play(mut cluster: TestCluster, keywords: &str, tasks: &str, fault: Fault)
     }
     let (world, interrupted, requests) = (cluster.world.clone(), Arc::default(), Arc::default());
     let hosts = FaultyHosts { world, fault, interrupted, requests };
-    let library = Library::built_in().with_playbook("play.yml", text);
+    let library = Library::built_in(&BUILT_INS).with_playbook("play.yml", text);
     let job = Job {
         playbook: "play.yml",
         library: if cluster.is_user_defined { library.user_defined() } else { library },

@@ -133,8 +133,10 @@ impl TestCluster {
         directory: Option<&Path>,
     ) -> Result<RunSummary, Failure> {
         self.runs += 1;
-        let library =
-            directory.map_or_else(Library::built_in, |path| Library::new(Some(path), path));
+        let library = directory.map_or_else(
+            || Library::built_in(&BUILT_INS),
+            |path| Library::new(&BUILT_INS, Some(path), path),
+        );
         let library = if self.is_user_defined { library.user_defined() } else { library };
         let connector =
             RecordingConnector(FakeConnector(Arc::clone(&self.world)), Mutex::default());

@@ -80,7 +80,7 @@ fn user_data_has_exactly_the_files_that_up_writes() {
             ["first", "with_token"].map(|name| (name.to_owned(), Var::Plain(true.into()))).into();
         let request =
             PreviewRequest { host: "server1", template: "cloud-init.yaml.j2", vars, secrets: true };
-        let text = preview(&cluster.fleet, &Library::built_in(), request).unwrap().text;
+        let text = preview(&cluster.fleet, &Library::built_in(&BUILT_INS), request).unwrap().text;
         let data: Json = serde_yaml::from_str(&text).unwrap();
         let field = |file: &Json, name: &str| file[name].as_str().unwrap().to_owned();
         let entry = |file: &Json| {

@@ -5,8 +5,7 @@ use std::fs;
 use k3sup_rs_cluster::layout::Distribution;
 
 use super::*;
-use crate::distribution::playbook;
-use crate::files::overrides::check;
+use crate::overrides::check;
 
 fn directory_with(files: &[(&str, &str)]) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
@@ -21,7 +20,7 @@ fn directory_with(files: &[(&str, &str)]) -> tempfile::TempDir {
 /// Returns the message with which `files` are refused, in `--playbook-dir` or in the working directory.
 fn refusal(is_explicit: bool, files: &[(&str, &str)]) -> Option<String> {
     let directory = directory_with(files);
-    let library = Library::new(is_explicit.then(|| directory.path()), directory.path());
+    let library = Library::new(&BUILT_INS, is_explicit.then(|| directory.path()), directory.path());
     assert!(check(&library.clone().user_defined(), "site.yml").is_ok());
     check(&library, "site.yml").err().map(|failure| failure.to_string())
 }
@@ -81,7 +80,7 @@ fn an_override_of_a_shared_playbook_applies_to_its_own_distribution() {
                 &format!("{folder}/{name}"),
                 "- {name: Mine, hosts: all, tasks: []}",
             )]);
-            let library = Library::new(None, directory.path());
+            let library = Library::new(&BUILT_INS, None, directory.path());
             for (distribution, _) in folders {
                 let file = playbook(&library, distribution, name).unwrap().file;
                 let plays = k3sup_rs_ansible::playbook::parse(&file, &library).unwrap().plays;
@@ -97,6 +96,7 @@ fn an_unreadable_override_is_not_replaced_by_that_of_the_other_distribution() {
     let directory =
         directory_with(&[("playbooks/reset.yml", "[]"), ("playbooks/k3s/reset.yml", "")]);
     fs::write(directory.path().join("playbooks/k3s/reset.yml"), [0xff]).unwrap();
-    let found = playbook(&Library::new(None, directory.path()), Distribution::K3s, "reset.yml");
+    let found = Library::new(&BUILT_INS, None, directory.path())
+        .playbook_for(Distribution::K3s, "reset.yml");
     assert!(found.unwrap_err().message.contains("cannot read"));
 }

@@ -55,7 +55,7 @@ fn members(keywords: &str, forks: usize, machine_id: fn(&str) -> &str) -> String
     let text = format!("- {{hosts: all, gather_facts: false, {keywords} tasks: [{{{edit}}}]}}");
     let job = Job {
         playbook: "play.yml",
-        library: Library::built_in().with_playbook("play.yml", text).user_defined(),
+        library: Library::built_in(&BUILT_INS).with_playbook("play.yml", text).user_defined(),
         fleet: cluster.fleet.clone(),
         options: Options { forks, ..cluster.options.clone() },
         connector: &SharedDisk(FakeConnector(Arc::clone(&cluster.world)), machine_id),

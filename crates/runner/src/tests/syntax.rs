@@ -307,7 +307,7 @@ fn interruption_reports_the_remaining_steps() {
     let connector = FakeConnector(Arc::clone(&stage.world));
     let job = Job {
         playbook: "site.yml",
-        library: Library::built_in(),
+        library: Library::built_in(&BUILT_INS),
         fleet: stage.fleet.clone(),
         options: Options::default(),
         connector: &connector,

@@ -10,7 +10,7 @@ use crate::hosts::login::LoginScope;
 
 fn library(tasks: &str) -> Library {
     let text = format!("- hosts: all\n  gather_facts: false\n  tasks:\n  - {tasks}\n");
-    Library::built_in().user_defined().with_playbook("play.yml", text)
+    Library::built_in(&BUILT_INS).user_defined().with_playbook("play.yml", text)
 }
 
 fn inspect_tasks(tasks: &str, skip_tags: &[&str]) -> Result<Vec<String>, Failure> {

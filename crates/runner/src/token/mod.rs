@@ -30,7 +30,9 @@ use crate::cluster::ClusterState;
 use crate::distribution::node_reads;
 use crate::event::EventSink;
 use crate::hosts::host::HostRun;
+use crate::observe::ClusterRun as _;
 use crate::phases::has_phase;
+use crate::policy::new_run;
 use crate::{Job, Phase, Run, SurveyPurpose};
 
 /// The longest token file, in bytes.
@@ -60,7 +62,7 @@ pub fn survey<'a>(
     sink: &'a mut dyn EventSink,
 ) -> LocalBoxFuture<'a, Result<TokenSurvey, Failure>> {
     Box::pin(async move {
-        let mut run = Run::new(job, sink)?;
+        let mut run = new_run(job, sink)?;
         run.hosts.retain(HostRun::is_server);
         run.gather(&Playbook { file: String::new(), plays: Vec::new() }).await?;
         Ok(survey_tokens(&mut run, known).await)
@@ -103,7 +105,7 @@ pub(crate) fn mask_tokens(run: &Run<'_>) -> Result<(), Failure> {
     if run.server_count == 0 || has_phase(run, Phase::ObserveCluster) {
         return Ok(());
     }
-    let mut passwords = run.token_policy.map_or(Ok(Vec::new()), TokenPolicy::known)?;
+    let mut passwords = run.policy.token_policy.map_or(Ok(Vec::new()), TokenPolicy::known)?;
     for host in &run.hosts {
         let Some(location) = run.cluster.locations.get(host.name()) else { continue };
         for path in [&stored_path(&location.layout), &location.layout.token_file] {
@@ -121,7 +123,7 @@ pub(crate) async fn choose_token(run: &mut Run<'_>, is_used: bool) -> Result<(),
     if run.server_count == 0 {
         return Ok(());
     }
-    let is_confirmed = if let Some(policy) = run.token_policy {
+    let is_confirmed = if let Some(policy) = run.policy.token_policy {
         let survey = survey_tokens(run, &policy.known()?).await;
         if survey.state == TokenState::NoCluster
             && !survey.has_external_datastore

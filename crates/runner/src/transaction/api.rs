@@ -9,8 +9,8 @@ use k3sup_rs_cluster::protocol::{
 use k3sup_rs_core::error::Failure;
 
 use crate::Run;
-use crate::execution::progress::change_with_progress;
 use crate::hosts::reconnect::ChangeOutcome;
+use crate::node::progress::change_with_progress;
 use crate::waiter::Waiter;
 
 /// The least pause between two observations, however often pods change.

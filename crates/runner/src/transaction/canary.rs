@@ -20,18 +20,18 @@ pub(crate) fn rank_agents(run: &mut Run<'_>, restarting: &[String], workloads: &
         if host.fleet.role != Some(Role::Agent) || !run.cluster.is_ready(name) {
             continue;
         }
-        if run.transactions.is_open(name) {
-            run.transactions.ranks.insert(index, 0);
+        if run.policy.transactions.is_open(name) {
+            run.policy.transactions.ranks.insert(index, 0);
         } else if restarting.iter().any(|it| it == name) {
             let count = confined_count(workloads, run.cluster.node_name(name));
-            run.transactions.ranks.insert(index, 1 + count);
+            run.policy.transactions.ranks.insert(index, 1 + count);
         }
     }
 }
 
 /// Sorts the ranked ones of `hosts`. The others keep their places, on which the sizes of the batches depend.
 pub(crate) fn sort_agents(run: &Run<'_>, hosts: &mut [usize]) {
-    let ranks = &run.transactions.ranks;
+    let ranks = &run.policy.transactions.ranks;
     let mut ranked: Vec<usize> =
         hosts.iter().copied().filter(|it| ranks.contains_key(it)).collect();
     ranked.sort_by_key(|it| ranks.get(it).copied());

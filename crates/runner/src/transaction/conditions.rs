@@ -99,7 +99,7 @@ pub(super) async fn before_disruption(run: &mut Run<'_>, nodes: &[Node]) -> Resu
         wait(run, node.index, false).await?;
     }
     if !run.context.options.check {
-        let gate = &mut run.transactions.gate;
+        let gate = &mut run.policy.transactions.gate;
         gate.has_disrupted |= !gated.is_empty();
         gate.stops_pods |= gated.iter().any(|it| it.request.drain || it.kind == Kind::Reboot);
     }
@@ -109,7 +109,7 @@ pub(super) async fn before_disruption(run: &mut Run<'_>, nodes: &[Node]) -> Resu
 /// Waits before the first task that changes the node at `index` outside the driver, so that a refusal
 /// leaves it as it was.
 pub(super) async fn before_first_change(run: &mut Run<'_>, index: usize) -> Result<(), Failure> {
-    let has_begun = run.transactions.open.get(&index).is_some_and(|it| it.has_begun);
+    let has_begun = run.policy.transactions.open.get(&index).is_some_and(|it| it.has_begun);
     let is_repaired = run.hosts.get(index).is_some_and(crate::phases::repair::was_broken);
     if has_begun || is_repaired { Ok(()) } else { wait(run, index, false).await }
 }
@@ -136,10 +136,11 @@ pub(crate) async fn before_removal(run: &mut Run<'_>) -> Result<(), Failure> {
 pub(super) async fn any_applies(run: &mut Run<'_>, index: usize) -> bool {
     // The wait reports an invalid variable, and an API that does not respond.
     let Ok(settings) = settings(run, index) else { return true };
-    if settings.listed.is_empty() && run.transactions.gate.has_storage.is_none() {
+    if settings.listed.is_empty() && run.policy.transactions.gate.has_storage.is_none() {
         drop(observe(run, ConditionRequest::default()).await);
     }
-    let has_any = !settings.listed.is_empty() || run.transactions.gate.has_storage == Some(true);
+    let has_any =
+        !settings.listed.is_empty() || run.policy.transactions.gate.has_storage == Some(true);
     has_any && !settings.ignored.iter().any(|it| it.eq_ignore_ascii_case(ALL))
 }
 
@@ -160,7 +161,7 @@ fn timeout(run: &Run<'_>, index: usize) -> Duration {
 }
 
 fn warn_once(run: &mut Run<'_>, message: String) {
-    if run.transactions.gate.warnings.insert(message.clone()) {
+    if run.policy.transactions.gate.warnings.insert(message.clone()) {
         run.context.warn(message);
     }
 }
@@ -169,7 +170,7 @@ async fn observe(
     run: &mut Run<'_>,
     mut request: ConditionRequest,
 ) -> Result<Option<Vec<ConditionState>>, ApiError> {
-    let gate = &mut run.transactions.gate;
+    let gate = &mut run.policy.transactions.gate;
     if std::mem::take(&mut gate.stops_pods) {
         gate.returned_at = Some(Instant::now());
     }
@@ -179,7 +180,7 @@ async fn observe(
     let ApiAnswer::Conditions(states) = api::ask(run, ApiQuery::Conditions(request)).await? else {
         return Err(api::unexpected_reply());
     };
-    let gate = &mut run.transactions.gate;
+    let gate = &mut run.policy.transactions.gate;
     if let Some(states) = &states {
         gate.has_storage = Some(gate.has_storage == Some(true) || states.len() > listed);
     }
@@ -205,8 +206,8 @@ async fn problems(
         }
         Err(error) => {
             let message = format!("the maintenance conditions cannot be checked: {error}");
-            let has_any =
-                !settings.listed.is_empty() || run.transactions.gate.has_storage == Some(true);
+            let has_any = !settings.listed.is_empty()
+                || run.policy.transactions.gate.has_storage == Some(true);
             // Without any API, the disruption may be its repair.
             if !(has_any && run.cluster.has_working_api()) {
                 warn_once(run, message);
@@ -242,7 +243,7 @@ fn wait<'a>(
     Box::pin(async move {
         let (host, settings) = (run.host_names(&[index]).concat(), settings(run, index)?);
         let has_none =
-            settings.listed.is_empty() && run.transactions.gate.has_storage == Some(false);
+            settings.listed.is_empty() && run.policy.transactions.gate.has_storage == Some(false);
         if has_none || !run.cluster.is_ready(&host) {
             return Ok(());
         }
@@ -251,7 +252,7 @@ fn wait<'a>(
             let due = problems(run, &host, &settings, leaves).await;
             let Some(first) = due.first() else { return Ok(()) };
             // After a disruption, an object may be missing only until it is recreated.
-            if !run.transactions.gate.has_disrupted && due.iter().any(|it| it.is_lasting) {
+            if !run.policy.transactions.gate.has_disrupted && due.iter().any(|it| it.is_lasting) {
                 return Err(refusal(run, &host, &settings, &due));
             }
             if run.context.options.check {

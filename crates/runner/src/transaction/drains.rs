@@ -21,16 +21,17 @@ use crate::Run;
 use crate::envelope::OperationSpec;
 use crate::execution::job::{ItemOutcome, ItemStage, Job};
 use crate::hosts::host::HostRun;
+use crate::node::satisfies;
 
 /// A `before` hook may remove an obstacle, for example by scaling an application up.
 const HAS_HOOK: &str = "hooks is defined and hooks is mapping and hooks.before is defined";
 
 fn has_hook(run: &Run<'_>, index: usize) -> bool {
-    run.hosts.get(index).is_some_and(|host| host.satisfies(&run.context, HAS_HOOK))
+    run.hosts.get(index).is_some_and(|host| satisfies(&run.context, host, HAS_HOOK))
 }
 
 fn is_part_of(run: &Run<'_>, spec: &OperationSpec) -> bool {
-    run.context.participation.is_some_and(|it| it.envelope().spec.command == spec.command)
+    run.policy.participation.is_some_and(|it| it.envelope().spec.command == spec.command)
 }
 
 /// Returns whether the run resets some nodes of a cluster whose applications are to keep serving. It
@@ -96,7 +97,7 @@ pub(crate) async fn find_obstacles(run: &mut Run<'_>, indices: &[usize]) {
                     "unless its `before` hook changes this, {node} cannot be drained: {obstacle}"
                 ));
             } else {
-                run.transactions.obstacles.push((node.clone(), obstacle));
+                run.policy.transactions.obstacles.push((node.clone(), obstacle));
             }
         }
     }
@@ -152,7 +153,7 @@ fn warn_of_lost_labels(
 
 /// Fails if [`find_obstacles`] has noted any.
 pub(crate) fn refuse_obstacles(run: &mut Run<'_>) -> Result<(), Failure> {
-    let obstacles = std::mem::take(&mut run.transactions.obstacles);
+    let obstacles = std::mem::take(&mut run.policy.transactions.obstacles);
     if obstacles.is_empty() {
         return Ok(());
     }

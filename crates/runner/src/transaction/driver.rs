@@ -211,7 +211,7 @@ impl Driver<'_, '_, '_> {
     /// to give up. Returns those nodes.
     async fn await_reversible(&mut self) -> Result<Vec<usize>, Failure> {
         let mut hosts = self.judged(|node| node.returns_to_service() && node.is_reversible());
-        hosts.retain(|index| self.stage.run.transactions.open.contains_key(index));
+        hosts.retain(|index| self.stage.run.policy.transactions.open.contains_key(index));
         for index in &hosts {
             if let Err(rejection) = judge::await_workloads(self.stage.run, *index).await? {
                 // The nodes of a batch are judged together.
@@ -248,9 +248,11 @@ impl Driver<'_, '_, '_> {
         let (mut hosts, others) = (self.judged(Node::is_awaited), self.judged(|_| true));
         let run = &mut *self.stage.run;
         // Labels and taints are judged on all their nodes together, at the end of the wave.
-        hosts.retain(|index| self.kind == Kind::Settings || !run.transactions.relabels(*index));
+        hosts.retain(|index| {
+            self.kind == Kind::Settings || !run.policy.transactions.relabels(*index)
+        });
         for index in others.into_iter().filter(|index| !hosts.contains(index)) {
-            run.transactions.judge_after_wave(index);
+            run.policy.transactions.judge_after_wave(index);
         }
         if !hosts.is_empty() {
             metadata::remove_taints(run).await?;

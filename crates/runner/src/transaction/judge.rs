@@ -133,7 +133,7 @@ fn policy(run: &Run<'_>, index: usize, subject: Subject) -> Policy {
         is_reversible: matches!(subject, Subject::Settings | Subject::Eviction)
             || keeps_changes(run)
             // The cause may be on an earlier node, and the user should not wait to correct it.
-            || (subject == Subject::Rollback && !run.transactions.committed.is_empty()),
+            || (subject == Subject::Rollback && !run.policy.transactions.committed.is_empty()),
         has_new_release: run
             .hosts
             .get(index)
@@ -143,7 +143,7 @@ fn policy(run: &Run<'_>, index: usize, subject: Subject) -> Policy {
 
 async fn observe(run: &mut Run<'_>) -> ClusterHealth {
     let health = observe_health(run, HealthScope::Full).await;
-    run.transactions.latest = Some((Instant::now(), health.clone()));
+    run.policy.transactions.latest = Some((Instant::now(), health.clone()));
     health
 }
 
@@ -155,7 +155,7 @@ async fn observe_baseline(run: &mut Run<'_>, host: &str) -> Result<ClusterHealth
     let is_known = |health: &ClusterHealth| {
         health.workloads.is_some() || health.ready_api_servers().is_empty()
     };
-    if let Some((time, health)) = &run.transactions.latest
+    if let Some((time, health)) = &run.policy.transactions.latest
         && time.elapsed() < OBSERVATION_AGE_MAX
         && is_known(health)
     {
@@ -227,7 +227,7 @@ pub(super) async fn begin(
     index: usize,
     changes_files: bool,
 ) -> Result<(), Failure> {
-    let earlier = run.transactions.open.get(&index);
+    let earlier = run.policy.transactions.open.get(&index);
     let host = run.hosts.get(index).map_or_default(|host| host.name().to_owned());
     if earlier.is_some_and(|it| it.has_begun) || !run.cluster.is_ready(&host) {
         return Ok(());
@@ -267,7 +267,8 @@ pub(super) async fn begin(
     } else if record.token.is_none() && api::servers(run).iter().any(|it| it.0 == index) {
         record.token = tokens::issue(run, index).await;
     }
-    run.transactions
+    run.policy
+        .transactions
         .open
         .insert(index, Transaction { record, is_stored, has_begun: true, is_due: false });
     Ok(())
@@ -279,7 +280,7 @@ pub(super) async fn store_baseline(
     index: usize,
     cordons: bool,
 ) -> Result<(), Failure> {
-    let open = run.transactions.open.get_mut(&index).filter(|_| !run.context.options.check);
+    let open = run.policy.transactions.open.get_mut(&index).filter(|_| !run.context.options.check);
     let Some(transaction) = open else { return Ok(()) };
     let is_current = transaction.is_stored && (transaction.record.cordons || !cordons);
     transaction.record.cordons |= cordons;
@@ -293,7 +294,7 @@ pub(super) async fn store(run: &mut Run<'_>, index: usize) -> Result<(), Failure
     let Some(host) = run.hosts.get_mut(index) else { return Ok(()) };
     let Some(location) = run.cluster.locations.get(host.name()) else { return Ok(()) };
     let (path, user) = (record::path(&location.layout), host.writing_user());
-    let change = match run.transactions.open.get_mut(&index) {
+    let change = match run.policy.transactions.open.get_mut(&index) {
         Some(transaction) => {
             transaction.is_stored = true;
             put_private(path, FileContent::Bytes(transaction.record.encode().into()))
@@ -316,7 +317,7 @@ pub(super) async fn verify(
     hosts: &[usize],
     subject: Subject,
 ) -> Result<Result<Verified, Rejection>, Failure> {
-    if hosts.iter().any(|index| run.transactions.open.contains_key(index)) {
+    if hosts.iter().any(|index| run.policy.transactions.open.contains_key(index)) {
         let name = "Wait until the node is as healthy as before".to_owned();
         run.context.emit(&Event::Task { name, handler: false });
     }
@@ -355,7 +356,7 @@ impl Case {
                 Ok(Ok(_)) => record.admitted.clear(),
                 // An API server that is still starting has denied nothing.
                 Err(error) => harms.push(policy.controller_harm(&error.message)),
-                Ok(Err(fault)) if run.transactions.edits_objects => {
+                Ok(Err(fault)) if run.policy.transactions.edits_objects => {
                     run.context.warn(format!("unless the objects of this run correct it, {fault}"));
                     record.admitted.clear();
                 }
@@ -370,7 +371,7 @@ impl Case {
 async fn uncordon(run: &mut Run<'_>, cases: &[Case]) -> Result<(), Rejection> {
     for Case { record, index, .. } in cases.iter().filter(|it| it.record.cordons) {
         let node = record.node.clone();
-        if run.transactions.open.get(index).is_some_and(|it| !it.has_begun) {
+        if run.policy.transactions.open.get(index).is_some_and(|it| !it.has_begun) {
             run.context.warn(format!(
                 "an earlier run has left {node} in maintenance, which this run finishes"
             ));
@@ -409,7 +410,7 @@ pub(super) async fn await_workloads(
     let policy = policy(run, index, Subject::Settings);
     let has_hook = setting(run, index, HAS_AFTER_HOOK) == Some(1);
     let is_awaited = !keeps_changes(run) && !policy.workload_timeout.is_zero() && has_hook;
-    let open = run.transactions.open.get(&index).filter(|_| is_awaited);
+    let open = run.policy.transactions.open.get(&index).filter(|_| is_awaited);
     let Some(record) = open.map(|it| it.record.clone()) else { return Ok(Ok(())) };
     if record.cordons {
         let node = record.node.clone();
@@ -450,7 +451,7 @@ async fn compare(
     subject: Subject,
 ) -> Result<Result<(), Rejection>, Failure> {
     let case = |index: &usize| {
-        let mut record = run.transactions.open.get(index)?.record.clone();
+        let mut record = run.policy.transactions.open.get(index)?.record.clone();
         if subject == Subject::Eviction || !probes_pods(run, *index) {
             (record.starts_pods, record.replaces_pods, record.ports) = Default::default();
             record.admitted.clear();
@@ -533,7 +534,8 @@ async fn compare(
             continue;
         }
         if subject == Subject::Settings {
-            run.transactions
+            run.policy
+                .transactions
                 .moved
                 .extend(cases.iter().flat_map(|it| planner::moved(&it.record, &health)));
         }
@@ -546,8 +548,8 @@ pub(super) async fn move_endangered_pods(
     run: &mut Run<'_>,
     index: usize,
 ) -> Result<Result<(), Rejection>, Failure> {
-    let record = run.transactions.open.get(&index).map(|it| &it.record);
-    let endangered = record.map(|it| planner::endangered(it, &run.transactions.moved));
+    let record = run.policy.transactions.open.get(&index).map(|it| &it.record);
+    let endangered = record.map(|it| planner::endangered(it, &run.policy.transactions.moved));
     move_pods(run, index, &endangered.unwrap_or_default()).await
 }
 
@@ -567,7 +569,7 @@ async fn evict(
     index: usize,
     workloads: &BTreeSet<String>,
 ) -> Result<Result<(), Rejection>, Failure> {
-    let open = run.transactions.open.get_mut(&index).filter(|_| !workloads.is_empty());
+    let open = run.policy.transactions.open.get_mut(&index).filter(|_| !workloads.is_empty());
     let Some(Transaction { record, .. }) = open else { return Ok(Ok(())) };
     record.cordons = true;
     let node = record.node.clone();
@@ -611,7 +613,7 @@ async fn evict(
 /// Ends the transactions of the verified nodes.
 pub(super) async fn commit(run: &mut Run<'_>, verified: Verified) -> Result<(), Failure> {
     for index in &verified.hosts {
-        if run.transactions.open.remove(index).is_some_and(|it| it.is_stored) {
+        if run.policy.transactions.open.remove(index).is_some_and(|it| it.is_stored) {
             store(run, *index).await?;
         }
     }
@@ -624,7 +626,7 @@ pub(super) async fn finish_rollback(run: &mut Run<'_>, hosts: &[usize]) -> Resul
     let Err(Rejection { message: harm }) = compare(run, hosts, Subject::Rollback).await? else {
         return commit(run, Verified { hosts: hosts.to_vec() }).await.map(|()| true);
     };
-    run.transactions.open.retain(|index, _| !hosts.contains(index));
+    run.policy.transactions.open.retain(|index, _| !hosts.contains(index));
     run.context.warn(format!("the rollback has not repaired this: {harm}. Run `k3sup-rs doctor`"));
     Ok(false)
 }

@@ -95,7 +95,7 @@ pub(super) async fn require_places(
 /// Removes the taints that have left the inventory before any node is judged. That ends no pod, and
 /// a pod may need the room. A node that also gets a new taint waits for [`apply`].
 pub(super) async fn remove_taints(run: &mut Run<'_>) -> Result<(), Failure> {
-    let is_due = std::mem::take(&mut run.transactions.edits_nodes);
+    let is_due = std::mem::take(&mut run.policy.transactions.edits_nodes);
     let Some(workloads) = run.cluster.workloads.clone().filter(|_| is_due) else { return Ok(()) };
     let relax = |NodeEffect { previous, .. }| {
         let taints = workloads.nodes.iter().find(|it| it.name == previous.name)?.taints.clone();
@@ -150,7 +150,7 @@ async fn apply_next(
             run.hosts.iter().position(|it| run.cluster.node_name(it.name()) == previous.name);
         let Some(index) = index else { continue };
         judge::begin(run, index, false).await?;
-        let Some(transaction) = run.transactions.open.get_mut(&index) else { continue };
+        let Some(transaction) = run.policy.transactions.open.get_mut(&index) else { continue };
         transaction.record.metadata.get_or_insert(previous);
         transaction.record.is_relabelled = true;
         judge::store(run, index).await?;
@@ -174,7 +174,7 @@ pub(super) async fn undo(
     hosts: &[usize],
     Rejection { message: harm }: &Rejection,
 ) -> Result<Failure, Failure> {
-    let records = hosts.iter().filter_map(|index| run.transactions.open.get(index));
+    let records = hosts.iter().filter_map(|index| run.policy.transactions.open.get(index));
     let previous = records.filter_map(|it| it.record.metadata.clone()).collect();
     run.lock.acquire(&run.context, &mut run.hosts).await?;
     let outcome = match api::perform(run, ApiAction::SetNodeMetadata(previous)).await {

@@ -147,11 +147,11 @@ fn planned_metadata(job: &Job) -> Option<&[NodeMetadata]> {
 
 /// Returns whether the run's changes are judged. A user's playbook keeps Ansible's semantics.
 pub(crate) fn applies(run: &Run<'_>) -> bool {
-    !run.context.library.is_user_playbook() && guards_kubernetes(run)
+    run.policy.is_operation && guards_kubernetes(run)
 }
 
 pub(crate) fn keeps_changes(run: &Run<'_>) -> bool {
-    run.context.participation.is_some_and(|it| it.envelope().keeps_changes)
+    run.policy.participation.is_some_and(|it| it.envelope().keeps_changes)
 }
 
 /// Returns the reads that show what earlier runs have left open on a node.
@@ -163,7 +163,7 @@ pub(crate) fn reads(layout: &Layout) -> [Read; 2] {
 pub(crate) fn resume(run: &mut Run<'_>) {
     // The removal of a node may be the repair, so older harm must not stop it.
     let removes_node =
-        run.context.participation.is_some_and(|it| it.envelope().leaving_node().is_some());
+        run.policy.participation.is_some_and(|it| it.envelope().leaving_node().is_some());
     if removes_node || !applies(run) {
         return;
     }
@@ -179,7 +179,7 @@ pub(crate) fn resume(run: &mut Run<'_>) {
             host.warn_once(&run.context, &format!("{path} is damaged and is ignored; delete it"));
             continue;
         };
-        run.transactions.open.insert(
+        run.policy.transactions.open.insert(
             index,
             Transaction { record, is_stored: true, has_begun: false, is_due: false },
         );
@@ -189,7 +189,7 @@ pub(crate) fn resume(run: &mut Run<'_>) {
 /// Refuses labels and taints that leave pods no node, before the run changes anything. If it adds
 /// nodes, the decision waits until they exist.
 pub(crate) async fn check_metadata(run: &mut Run<'_>, edits_objects: bool) -> Result<(), Failure> {
-    run.transactions.edits_nodes = true;
+    run.policy.transactions.edits_nodes = true;
     let Some(workloads) = run.cluster.workloads.clone() else { return Ok(()) };
     if applies(run) && workloads.nodes.iter().all(|it| run.cluster.is_registered(&it.name)) {
         metadata::require_places(run, &workloads.nodes, edits_objects).await?;
@@ -205,7 +205,7 @@ pub(crate) fn before_task<'a>(
     jobs: &'a mut [Job],
 ) -> LocalBoxFuture<'a, Result<(), Failure>> {
     Box::pin(async move {
-        if !run.transactions.is_driving {
+        if !run.policy.transactions.is_driving {
             undeclared::refuse_restarts(run, step, jobs)?;
         }
         if applies(run) {
@@ -220,10 +220,10 @@ pub(crate) fn before_task<'a>(
             return Ok(());
         }
         if let Some(desired) = metadata {
-            run.transactions.edits_nodes = false;
+            run.policy.transactions.edits_nodes = false;
             return metadata::apply(run, desired).await;
         }
-        if run.transactions.is_driving {
+        if run.policy.transactions.is_driving {
             return Ok(());
         }
         for index in reconfigured(step, jobs) {
@@ -241,11 +241,11 @@ pub(crate) async fn before_changes(
     step: &TaskStep,
     jobs: &[Job],
 ) -> Result<(), Failure> {
-    if run.context.options.check || run.transactions.is_driving {
+    if run.context.options.check || run.policy.transactions.is_driving {
         return Ok(());
     }
     for index in reconfigured(step, jobs) {
-        run.transactions.open.entry(index).and_modify(|it| it.is_due = false);
+        run.policy.transactions.open.entry(index).and_modify(|it| it.is_due = false);
         judge::store_baseline(run, index, false).await?;
     }
     undeclared::before_changes(run, step, jobs).await
@@ -253,16 +253,20 @@ pub(crate) async fn before_changes(
 
 /// Verifies the nodes that were left for the end of the run.
 pub(crate) async fn after_plays(run: &mut Run<'_>) -> Result<(), Failure> {
-    if std::mem::take(&mut run.transactions.judges_last) { after_wave(run).await } else { Ok(()) }
+    if std::mem::take(&mut run.policy.transactions.judges_last) {
+        after_wave(run).await
+    } else {
+        Ok(())
+    }
 }
 
 /// Verifies the nodes that an earlier run, a repair or a command of the node itself has disrupted.
 pub(crate) async fn after_wave(run: &mut Run<'_>) -> Result<(), Failure> {
     let (mut due, mut relabelled) = (Vec::new(), Vec::new());
-    run.transactions.open.retain(|_, it| it.is_stored);
-    for (index, transaction) in &mut run.transactions.open {
+    run.policy.transactions.open.retain(|_, it| it.is_stored);
+    for (index, transaction) in &mut run.policy.transactions.open {
         let is_inherited = !transaction.has_begun && transaction.record.metadata.is_none();
-        if is_inherited && run.transactions.judges_last {
+        if is_inherited && run.policy.transactions.judges_last {
             continue;
         }
         due.extend(std::mem::take(&mut transaction.is_due).then_some(*index));

@@ -11,6 +11,7 @@ use crate::Run;
 use crate::envelope::progress;
 use crate::event::Status;
 use crate::execution::job::{ItemOutcome, ItemStage, Job};
+use crate::phases::repair::previous_files;
 
 /// The kind of a disruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -107,7 +108,7 @@ impl Node {
             role: host.fleet.role,
             is_k3s: run.cluster.locations.get(host.name()).is_some_and(|it| it.k3s.is_some()),
             has_previous_files: request.kind == Kind::Settings
-                && host.previous_files.as_ref().is_some_and(|files| !files.is_empty()),
+                && previous_files::of(host).is_some_and(|files| !files.is_empty()),
             edited_drop_ins: Vec::new(),
             request,
             was_restarted,

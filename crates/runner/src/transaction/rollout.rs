@@ -29,7 +29,7 @@ pub(super) async fn commit_files(run: &mut Run<'_>, index: usize) -> Result<(), 
     run.lock.acquire(&run.context, &mut run.hosts).await?;
     let Some(host) = run.hosts.get_mut(index) else { return Ok(()) };
     match previous_files::retire(&run.context, host).await {
-        Ok(previous) => run.transactions.committed.push(Committed { index, previous }),
+        Ok(previous) => run.policy.transactions.committed.push(Committed { index, previous }),
         Err(error) => mark_host_lost(&run.context, host, "Commit the new files", &error),
     }
     Ok(())
@@ -38,7 +38,7 @@ pub(super) async fn commit_files(run: &mut Run<'_>, index: usize) -> Result<(), 
 /// Gives a committed node its previous files and a pending restart back, so that even a killed run
 /// leaves it in a state that the next one completes.
 pub(super) async fn reopen(run: &mut Run<'_>, index: usize) -> Result<(), Failure> {
-    let committed = run.transactions.committed.iter().find(|it| it.index == index);
+    let committed = run.policy.transactions.committed.iter().find(|it| it.index == index);
     let Some(previous) = committed.and_then(|it| it.previous.clone()) else { return Ok(()) };
     run.lock.acquire(&run.context, &mut run.hosts).await?;
     let Some(host) = run.hosts.get_mut(index) else { return Ok(()) };
@@ -50,22 +50,22 @@ pub(super) async fn reopen(run: &mut Run<'_>, index: usize) -> Result<(), Failur
 
 /// Notes that a node has returned to its previous files.
 pub(super) fn forget(run: &mut Run<'_>, index: usize) {
-    run.transactions.committed.retain(|it| it.index != index);
+    run.policy.transactions.committed.retain(|it| it.index != index);
 }
 
 /// Returns the hosts that can return to their previous files, in the order of their commits.
 pub(super) fn revertible(run: &Run<'_>) -> Vec<usize> {
     let is_revertible = |it: &&Committed| it.previous.as_ref().is_some_and(|it| !it.has_release());
-    run.transactions.committed.iter().filter(is_revertible).map(|it| it.index).collect()
+    run.policy.transactions.committed.iter().filter(is_revertible).map(|it| it.index).collect()
 }
 
 pub(super) fn committed_names(run: &Run<'_>) -> Vec<String> {
-    run.host_names(&run.transactions.committed.iter().map(|it| it.index).collect::<Vec<_>>())
+    run.host_names(&run.policy.transactions.committed.iter().map(|it| it.index).collect::<Vec<_>>())
 }
 
 /// Returns the paths that a rollback of the node would restore.
 pub(super) fn previous_paths(run: &Run<'_>, index: usize) -> Vec<String> {
-    let previous = run.hosts.get(index).and_then(|host| host.previous_files.as_ref());
+    let previous = run.hosts.get(index).and_then(|host| previous_files::of(host));
     previous.map_or_default(PreviousFiles::paths)
 }
 
@@ -85,19 +85,19 @@ pub(super) fn may_have_obsolete_files(run: &Run<'_>, index: usize) -> bool {
     let Some(location) = run.cluster.locations.get(host.name()) else { return false };
     let directory = host.host_state.peek(&previous_files::directory_read(&location.layout));
     !matches!(directory, Some(ReadResult::Path(None)))
-        && run.transactions.committed.iter().all(|it| it.index != index)
+        && run.policy.transactions.committed.iter().all(|it| it.index != index)
 }
 
 /// Deletes the copies that the play has kept. If that fails, the next run deletes them.
 pub(crate) async fn after_play(run: &mut Run<'_>) {
     let mut directories = BTreeMap::new();
-    for committed in &mut run.transactions.committed {
+    for committed in &mut run.policy.transactions.committed {
         directories.extend(committed.previous.take().map(|it| (committed.index, it.directory())));
     }
     let context = &run.context;
     let requests = run.hosts.iter_mut().enumerate().filter_map(|(index, host)| {
         // The rollback of such a node has begun, and the next run needs the copies.
-        let is_reopened = host.previous_files.as_ref().is_some_and(|it| !it.is_empty());
+        let is_reopened = previous_files::of(host).is_some_and(|it| !it.is_empty());
         let path = directories.remove(&index).filter(|_| !is_reopened && !host.is_out)?;
         Some(async move {
             let user = host.writing_user();

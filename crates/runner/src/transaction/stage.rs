@@ -7,6 +7,7 @@ use k3sup_rs_core::yaml::report;
 use serde_json::{Value as Json, json};
 
 use super::steps;
+use crate::distribution::BUILT_INS;
 use crate::execution::play::PlayState;
 use crate::{Library, Run};
 
@@ -57,7 +58,8 @@ impl Stage<'_, '_, '_> {
             if let Some(vars) = vars.as_object_mut() {
                 vars.insert("hooks".to_owned(), Json::Null);
             }
-            let program = self.compile(&steps::import(name, &vars), &Library::built_in())?;
+            let program =
+                self.compile(&steps::import(name, &vars), &Library::built_in(&BUILT_INS))?;
             failures.extend(self.execute(program, &hosts).await?);
         }
         Ok(failures)
@@ -92,10 +94,10 @@ impl Stage<'_, '_, '_> {
         }
         // A host that fails here stays in the play's lists of hosts.
         let batch = std::mem::take(&mut self.play_state.batch);
-        self.run.transactions.is_driving = true;
+        self.run.policy.transactions.is_driving = true;
         let result =
             self.run.run_steps(self.play_state, &mut program, hosts, self.is_handler).await;
-        self.run.transactions.is_driving = false;
+        self.run.policy.transactions.is_driving = false;
         self.play_state.batch = batch;
         let mut failures = Vec::new();
         for (index, flow, failed_count) in suspended {

@@ -12,7 +12,7 @@ use k3sup_rs_core::error::Failure;
 use super::{conditions, judge, metadata};
 use crate::Run;
 use crate::execution::job::Job;
-use crate::files::overrides;
+use crate::overrides;
 
 /// What a job means for the transaction of its host.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub(super) fn refuse_restarts(run: &Run<'_>, step: &TaskStep, jobs: &[Job]) -> R
         let node = run.hosts.get(index).map(|host| run.cluster.node_name(host.name()));
         node.is_some_and(|node| run.cluster.is_registered(node))
     };
-    if !run.context.library.is_user_playbook() && jobs.iter().any(restarts_node) {
+    if run.policy.is_operation && jobs.iter().any(restarts_node) {
         return Err(overrides::restart_refusal(&step.task.mark));
     }
     Ok(())
@@ -80,7 +80,7 @@ pub(super) async fn before_changes(
 ) -> Result<(), Failure> {
     for job in jobs {
         let Some((index, effect)) = effect(run, step, job) else { continue };
-        let Some(transaction) = run.transactions.open.get_mut(&index) else { continue };
+        let Some(transaction) = run.policy.transactions.open.get_mut(&index) else { continue };
         // A node that stops may never return.
         transaction.is_due = effect != Effect::Stops;
         if transaction.is_due {

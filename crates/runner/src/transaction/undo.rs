@@ -268,7 +268,7 @@ impl Driver<'_, '_, '_> {
     async fn roll_back_settings(&mut self, node: &Node) -> Result<String, Failure> {
         let index = node.index;
         let paths = rollout::previous_paths(self.stage.run, index).join(", ");
-        self.stage.run.transactions.moved.clear();
+        self.stage.run.policy.transactions.moved.clear();
         let mut reversal = Reversal::default();
         let mut result = self.restore_files(index).await?;
         // These exit while the only etcd server restarts, and start again only with its settings.
@@ -288,7 +288,7 @@ impl Driver<'_, '_, '_> {
                 let earlier = rollout::revertible(self.stage.run).into_iter().rev().collect();
                 self.revert(earlier, &mut reversal).await?;
                 let is_repaired = judge::finish_rollback(self.stage.run, &[index]).await?;
-                let all = &mut self.stage.run.transactions;
+                let all = &mut self.stage.run.policy.transactions;
                 all.is_undone = is_repaired && all.committed.is_empty() && all.open.is_empty();
                 format!(
                     "It was rolled back ({paths}) and is ready again, and no further node was \

@@ -2,7 +2,9 @@
 //! results have changed. Variables of hosts outside `--limit` are built when a template requests
 //! them.
 
+use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
+use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};
 
@@ -12,8 +14,7 @@ use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
 use k3sup_rs_cluster::layout::Role;
 use serde_json::{Value as Json, json};
 
-use crate::cluster::{ClusterState, VARS_AFTER_FACTS};
-use crate::distribution::server_keys;
+use crate::hooks::{HookVarSource, HookVars};
 use crate::hosts::fleet::{Fleet, FleetHost};
 use crate::hosts::host::HostRun;
 
@@ -24,6 +25,11 @@ pub(crate) struct CowArc<T>(Arc<T>);
 impl<T> CowArc<T> {
     pub(crate) fn new(value: T) -> Self {
         Self(Arc::new(value))
+    }
+
+    /// Returns the current value, which later changes leave as it is.
+    pub(crate) fn share(&self) -> Arc<T> {
+        Arc::clone(&self.0)
     }
 }
 
@@ -64,20 +70,20 @@ struct CachedHostVars {
 impl HostVarsCache {
     /// Returns the current variables of the run's `hosts`, and a provider for those of all other
     /// hosts.
-    pub(crate) fn current(
+    pub(crate) fn current<C: Any + Send + Sync>(
         &mut self,
         fleet: &CowArc<Fleet>,
         hosts: &[HostRun],
-        cluster: &CowArc<ClusterState>,
-        is_user_defined: bool,
+        cluster: &CowArc<C>,
+        own_vars: &dyn Fn() -> HookVarSource,
     ) -> (Arc<HostVars>, Arc<dyn OtherHosts>) {
         let is_current = |common: &Arc<SharedHostInputs>| {
             Arc::ptr_eq(&common.fleet, &fleet.0)
-                && Arc::ptr_eq(&common.cluster, &cluster.0)
+                && std::ptr::addr_eq(Arc::as_ptr(&common.cluster), Arc::as_ptr(&cluster.0))
                 && self.hosts.len() == hosts.len()
         };
         let common = self.common.take().filter(is_current).unwrap_or_else(|| {
-            let common = SharedHostInputs::new(&fleet.0, hosts, &cluster.0, is_user_defined);
+            let common = SharedHostInputs::new(&fleet.0, cluster.0.clone(), own_vars());
             self.hosts = hosts.iter().map(|host| common.host(host)).collect();
             let all = hosts.iter().zip(&self.hosts);
             self.all =
@@ -118,19 +124,19 @@ impl CachedHostVars {
 
 /// The inputs shared by all hosts. The fleet and cluster are held here, so that modifying either
 /// moves it to a new address.
-#[derive(Debug)]
 struct SharedHostInputs {
     fleet: Arc<Fleet>,
     /// The index of each host in the fleet.
     indices: OnceLock<HashMap<String, usize>>,
-    cluster: Arc<ClusterState>,
-    servers: Vec<String>,
-    /// Whether the playbook is user-defined, in which case built-in variables must not shadow its
-    /// own.
-    is_user_defined: bool,
+    cluster: Arc<dyn Any + Send + Sync>,
+    own_vars: HookVarSource,
     groups: Arc<VarLayer>,
-    /// The built-in variables that every host has.
-    builtin_vars: Arc<VarLayer>,
+}
+
+impl fmt::Debug for SharedHostInputs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SharedHostInputs").finish_non_exhaustive()
+    }
 }
 
 /// Hosts outside `--limit` are not observed, but their inventory variables are available.
@@ -149,27 +155,12 @@ impl OtherHosts for SharedHostInputs {
 impl SharedHostInputs {
     fn new(
         fleet: &Arc<Fleet>,
-        hosts: &[HostRun],
-        cluster: &Arc<ClusterState>,
-        is_user_defined: bool,
+        cluster: Arc<dyn Any + Send + Sync>,
+        own_vars: HookVarSource,
     ) -> Self {
-        let servers = hosts.iter().filter(|host| host.fleet.role == Some(Role::Server));
-        let plain = |name: &str, value: Json| (name.to_owned(), Var::Plain(value));
-        let settings: Vec<String> =
-            server_keys().flat_map(|key| [key.to_owned(), format!("{key}+")]).collect();
-        Self {
-            fleet: Arc::clone(fleet),
-            indices: OnceLock::new(),
-            cluster: Arc::clone(cluster),
-            servers: servers.map(|host| host.name().to_owned()).collect(),
-            is_user_defined,
-            groups: Arc::new(VarLayer::from([plain("groups", json!(fleet.groups))])),
-            builtin_vars: Arc::new(VarLayer::from([
-                plain("distribution", json!(fleet.distribution)),
-                plain("cluster_name", fleet.cluster_name.as_str().into()),
-                plain("server_settings", json!(settings)),
-            ])),
-        }
+        let groups = VarLayer::from([("groups".to_owned(), Var::Plain(json!(fleet.groups)))]);
+        let (fleet, groups) = (Arc::clone(fleet), Arc::new(groups));
+        Self { fleet, indices: OnceLock::new(), cluster, own_vars, groups }
     }
 
     fn host(&self, host: &HostRun) -> CachedHostVars {
@@ -186,34 +177,15 @@ impl SharedHostInputs {
     /// gives templates access to the control node, for lookups and plugins.
     fn vars_of(&self, host: &FleetHost, run: Option<&HostRun>) -> Vars {
         let fact_vars = run.and_then(|run| run.fact_vars.as_ref());
-        // Without a cluster, a playbook's own variables may use the names of the built-in cluster
-        // variables.
-        let has_cluster = !self.is_user_defined || !self.servers.is_empty();
-        let role = host.role.map(|role| ("role".to_owned(), Var::Plain(json!(role))));
-        let role: Arc<VarLayer> = Arc::new(role.into_iter().collect());
+        let HookVars { defaults, overrides } = (self.own_vars)(host, fact_vars.is_some());
         let outside = host.vars.outside().or(self.fleet.outside.as_ref());
         let mut vars = Vars::for_host(host.name.as_str())
             .with_outside(outside.cloned())
             .with_defaults(k3sup_rs_ansible::inventory::variables::default_value);
-        if self.is_user_defined && has_cluster {
-            vars = vars.with(Arc::clone(&self.builtin_vars)).with(Arc::clone(&role));
-        }
-        if has_cluster {
-            let mut cluster_vars = self.cluster.vars(&host.name, &self.servers);
-            if fact_vars.is_none() {
-                let pending_names = VARS_AFTER_FACTS.iter().chain(&["node_ip"]);
-                let unknown = pending_names.map(|name| ((*name).to_owned(), Var::Unknown));
-                for (name, var) in unknown {
-                    cluster_vars.entry(name).or_insert(var);
-                }
-            }
-            // What a user's playbook has not observed is undefined, like facts in Ansible.
-            cluster_vars.retain(|_, var| !(self.is_user_defined && matches!(var, Var::Unknown)));
-            vars.push(cluster_vars);
-        }
-        if self.is_user_defined && fact_vars.is_none() {
+        if fact_vars.is_none() {
             vars.set("ansible_facts", Var::Plain(json!({})));
         }
+        vars = defaults.into_iter().fold(vars, Vars::with);
         vars = vars.with(fact_vars.cloned().unwrap_or_default());
         // Inventory variables override the facts that no play has asked for.
         vars.push_all(&host.vars);
@@ -229,9 +201,7 @@ impl SharedHostInputs {
             facts.extend(given.clone());
             vars.set("ansible_facts", Var::Plain(facts.into()));
         }
-        if !self.is_user_defined {
-            vars = vars.with(Arc::clone(&self.builtin_vars)).with(role);
-        }
+        vars = overrides.into_iter().fold(vars, Vars::with);
         vars.with(Arc::clone(&self.groups)).with(identity_vars(host))
     }
 }

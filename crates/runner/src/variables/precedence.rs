@@ -8,7 +8,6 @@ use k3sup_rs_ansible::template::Vars;
 
 use super::vars::VarScope;
 use crate::hosts::host::HostRun;
-use crate::phases::state_variables;
 
 /// A source of variables.
 #[derive(Clone, Copy, Debug)]
@@ -74,7 +73,7 @@ impl VarScope<'_> {
                 }
                 Level::InventoryAndFacts => {
                     if let Some((host, host_vars)) = host.zip(host_vars) {
-                        let defaults = defaults_named_like_cluster_state(&vars, host);
+                        let defaults = defaults_named(self.state_names, &vars, host);
                         vars.push_all(host_vars);
                         vars.push(defaults);
                     }
@@ -103,10 +102,11 @@ impl VarScope<'_> {
     }
 }
 
-/// Returns those of the roles' `defaults` that only a variable of the run would hide on `host`.
-fn defaults_named_like_cluster_state(defaults: &Vars, host: &HostRun) -> VarLayer {
-    state_variables()
-        .filter_map(|name| Some((name, defaults.get(name)?)))
+/// Returns those of the roles' `defaults` with these `names` that only a variable of the run would hide on `host`.
+fn defaults_named(names: &[&str], defaults: &Vars, host: &HostRun) -> VarLayer {
+    names
+        .iter()
+        .filter_map(|&name| Some((name, defaults.get(name)?)))
         .filter(|(name, _)| host.fleet.vars.get(name).or(host.module_facts.get(*name)).is_none())
         .map(|(name, var)| (name.to_owned(), var.clone()))
         .collect()

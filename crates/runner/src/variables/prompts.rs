@@ -9,7 +9,8 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use serde_json::{Map, Value as Json, json};
 
-use crate::Run;
+use crate::hooks::Hooks;
+use crate::run::Run;
 
 /// The value that Ansible uses for an unanswered prompt without a default.
 const NO_ANSWER: &str = "None";
@@ -20,7 +21,7 @@ fn random_salt(size: u32) -> String {
     Alphanumeric.sample_string(&mut rand::rng(), usize::try_from(size.min(64)).unwrap_or_default())
 }
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Prompts for the variables that the plays of `playbook` request and the command line does not
     /// set.
     pub(crate) fn prompt_for_vars(&mut self, playbook: &Playbook) -> Result<(), Failure> {

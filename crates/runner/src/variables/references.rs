@@ -10,12 +10,13 @@ use k3sup_rs_core::vault::is_encrypted;
 use serde_json::Value as Json;
 
 use super::vars::{PlayVars, VarScope};
-use crate::Run;
 use crate::execution::items::loop_iterations;
 use crate::files::module_content::syntax;
+use crate::hooks::Hooks;
 use crate::hosts::host::HostRun;
+use crate::run::Run;
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Returns the variables that `step` expects from the run on the hosts at `host_indices`. The
     /// author's own variables and template files are replaced by what they refer to.
     pub(crate) fn free_variables(
@@ -80,14 +81,14 @@ impl Run<'_> {
 }
 
 /// A task with its variables on each host.
-struct TaskScope<'a, 'r> {
-    run: &'a Run<'r>,
+struct TaskScope<'a, 'run, H: Hooks<'run>> {
+    run: &'a Run<'run, H>,
     step: &'a TaskStep,
     scope: &'a VarScope<'a>,
     hosts: Vec<(&'a HostRun, Vars)>,
 }
 
-impl TaskScope<'_, '_> {
+impl<'run, H: Hooks<'run>> TaskScope<'_, 'run, H> {
     /// Returns the author's definition of `name` for each host.
     fn definitions(&self, name: &str) -> Vec<Option<&Var>> {
         if loop_variables(self.step).any(|variable| variable == name) {

@@ -15,6 +15,8 @@ pub(crate) struct VarScope<'a> {
     pub(crate) hosts: Arc<HostVars>,
     pub(crate) others: Arc<dyn OtherHosts>,
     pub(crate) play: &'a PlayVars,
+    /// The names of the hooks' variables that a role's default overrides.
+    pub(crate) state_names: &'static [&'static str],
     pub(crate) run: Arc<VarLayer>,
     pub(crate) extra: Arc<VarLayer>,
 }

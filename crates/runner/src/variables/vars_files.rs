@@ -9,7 +9,8 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
 
 use super::vars::PlayVars;
-use crate::Run;
+use crate::hooks::Hooks;
+use crate::run::Run;
 
 /// The files that have been loaded, by their rendered names.
 type LoadedFiles = BTreeMap<String, Arc<VarLayer>>;
@@ -19,7 +20,7 @@ pub(crate) fn has_templated_vars_files(play: &Play) -> bool {
     play.vars_files.iter().flatten().any(|file| file.text.contains('{'))
 }
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Loads the `vars_files` of `play` into `vars`, for the play itself and for the hosts at
     /// `host_indices`. Returns warnings about the files that a host skips.
     pub(crate) fn load_vars_files(

@@ -7,11 +7,11 @@ use k3sup_rs_ansible::inventory::variables::validation_problem;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_distribution::RunState as _;
 use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::{Map, Value as Json, json};
 
 use crate::Run;
+use crate::observe::ClusterRun as _;
 
 /// The clusters that a value harms.
 #[derive(Clone, Copy)]
@@ -101,7 +101,7 @@ pub(super) fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
         let Some(facts) = host.facts else { continue };
         check.uplink.clone_from(&facts.default_interface);
         let settings = check.settings(vars).map_err(|(variable, reason)| {
-            let inventory = run.context.participation.map(|it| &it.envelope().inventory);
+            let inventory = run.policy.participation.map(|it| &it.envelope().inventory);
             let mark = inventory.and_then(|it| it.host(host.name)?.marks.get(variable));
             let place = mark.map_or_default(|mark| format!("{mark}: "));
             let message = format!("{place}`{variable}` of {}: {reason}", host.name);

@@ -6,7 +6,6 @@ use k3sup_rs_ansible::inventory::sops;
 use k3sup_rs_ansible::template::{Engine, RenderedText, Vars, detection};
 use k3sup_rs_cluster::protocol::{ApiBody, EmptySource, Manifest, ManifestSet};
 use k3sup_rs_core::yaml;
-use k3sup_rs_distribution::RunState as _;
 use k3sup_rs_kube::manifests::{
     CHARTS_ORIGIN, check_unique, parse, parse_as_kubectl, set_default_namespace,
 };
@@ -18,6 +17,7 @@ use super::variables::{is_defined, list, omissions};
 use super::{kustomize, sources};
 use crate::Run;
 use crate::context::RunContext;
+use crate::observe::ClusterRun as _;
 
 const SUFFIXES: [&str; 3] = [".yaml", ".yml", ".json"];
 
@@ -89,7 +89,7 @@ pub(super) async fn read_manifests(
     let servers = &Vec::from_iter(&servers);
     if run.provisioner().installs_charts() {
         read_charts(&run.context, servers, &mut set)?;
-    } else if run.extra_var("k3sup_joining_hosts").is_none() {
+    } else if !run.fleet.extra.contains_key("k3sup_joining_hosts") {
         // `remove` and `replace` must not depend on a chart's repository.
         set.helm = Some(Box::new(read_releases(&run.context, servers)?));
     }

@@ -22,11 +22,12 @@ use k3sup_rs_ansible::template::{Var, Vars};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{EmptySource, ManifestSet, NodeMetadata};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_distribution::RunState as _;
 use serde_json::json;
 
 use self::manifests::read_manifests;
 use crate::Run;
+use crate::distribution::run_host;
+use crate::observe::ClusterRun as _;
 use crate::phases::repair::node_service;
 
 /// The inventory's Kubernetes objects.
@@ -80,7 +81,7 @@ pub(crate) async fn prepare_workloads(run: &mut Run<'_>) -> Result<(), Failure> 
         workloads.objects.empty_sources.extend(unobserved_kubelets(run));
         let uses_helm = workloads.objects.helm.is_some()
             && servers.iter().any(|vars| vars.get("charts").is_some());
-        let may_download = !workloads.objects.releases().is_empty() && !run.is_check_mode();
+        let may_download = !workloads.objects.releases().is_empty() && !run.context.options.check;
         let paths = host_paths::of(&workloads.objects.manifests);
         for (host, vars) in &hosts {
             let own = host_paths::on(&paths, run.cluster.node_name(host.name));
@@ -107,7 +108,7 @@ pub(crate) async fn prepare_workloads(run: &mut Run<'_>) -> Result<(), Failure> 
 /// Returns an empty source if every node that may run pods is unreachable or outside `--limit`.
 /// The distribution then leaves out its own manifests, as it does for a cluster without pods.
 fn unobserved_kubelets(run: &Run<'_>) -> Option<EmptySource> {
-    let mut observed = run.hosts();
+    let mut observed: Vec<_> = run.hosts.iter().map(|host| run_host(run, host)).collect();
     observed.retain(|host| host.facts.is_some());
     let is_decided = observed.iter().any(|host| {
         run.cluster.has_kubelet(host.name) || host.facts.is_some_and(|it| it.lab_root.is_some())

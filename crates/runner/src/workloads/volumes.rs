@@ -10,7 +10,6 @@ use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_distribution::RunState as _;
 use k3sup_rs_distribution::release::{DownloadError, ReleaseDownloader};
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_volumes::{Config, Request, RestoreOptions, Settings, Volume};
@@ -18,6 +17,8 @@ use serde_json::{Value as Json, json};
 
 use super::programs::{given_program, go_architecture};
 use crate::Run;
+use crate::distribution::run_host;
+use crate::observe::ClusterRun as _;
 use crate::transaction::{self, api};
 use crate::waiter::Waiter;
 pub use crate::workloads::files::{destinations, files_for_restic, writes_file};
@@ -167,8 +168,9 @@ pub(super) async fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
     let (mut variables, mut starting) = (Vec::new(), Vec::new());
     let (engine, fleet) = (&run.context.engine, &run.fleet);
     for host in run
-        .hosts()
+        .hosts
         .iter()
+        .map(|host| run_host(run, host))
         .filter(|it| !it.is_read_only && matches!(it.role, Some(Role::Server | Role::Agent)))
     {
         let vars = host.inventory_vars;
@@ -190,7 +192,9 @@ pub(super) async fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
             let servers = fleet.hosts.iter().filter(|it| it.role == Some(Role::Server));
             check_agent_keys(engine, &config, servers.map(|it| &it.vars))?;
         }
-        if let Some(path) = restic(engine, vars, &facts.architecture, !run.is_check_mode()).await? {
+        if let Some(path) =
+            restic(engine, vars, &facts.architecture, !run.context.options.check).await?
+        {
             variables.push((host.name.to_owned(), "k3sup_restic", Var::Plain(json!(path))));
         }
         if let Some(mount) = settings.mount() {
@@ -229,7 +233,7 @@ pub(super) async fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
 /// Before the play that restores volumes after the repairs, selects the reinstalled hosts whose volumes
 /// could not be listed at the start, and sets their `k3sup_volume_restore`.
 pub(crate) async fn prepare_late_restores(run: &mut Run<'_>, play: &Play) -> Result<(), Failure> {
-    if !play.hosts.text.contains(LATE_HOSTS_VARIABLE) || run.is_check_mode() {
+    if !play.hosts.text.contains(LATE_HOSTS_VARIABLE) || run.context.options.check {
         return Ok(());
     }
     let mut new_hosts = Vec::new();

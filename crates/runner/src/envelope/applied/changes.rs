@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use k3sup_rs_ansible::inventory::variables::{InputKind, describe_setting};
 use k3sup_rs_cluster::layout::Distribution;
 
-use super::super::plan::SettingChange;
 use super::{AppliedRecord, Input};
+use k3sup_rs_cluster::change_plan::SettingChange;
 
 /// A name whose value differs between two records.
 pub(super) struct InputChange<'a> {

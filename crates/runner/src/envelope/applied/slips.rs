@@ -8,8 +8,8 @@ use k3sup_rs_ansible::inventory::variables::{
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::yaml::did_you_mean;
 
-use super::super::plan::list;
 use super::{Difference, Input};
+use k3sup_rs_cluster::change_plan::list;
 
 /// Evidence that an inventory does not say what its author meant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

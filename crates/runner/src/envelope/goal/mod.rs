@@ -20,7 +20,8 @@ use std::collections::BTreeSet;
 use k3sup_rs_cluster::health::Applications;
 use k3sup_rs_core::secret::Secret;
 
-use super::plan::list;
+use crate::observe::ClusterRun as _;
+use k3sup_rs_cluster::change_plan::list;
 
 /// What must be true of the cluster when a command succeeds. Except with [`Self::Own`], every node
 /// that the command covers must also be ready if it was before.

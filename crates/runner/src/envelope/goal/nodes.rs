@@ -14,6 +14,7 @@ use super::{Expectation, Goal, conclusion, describe_applications, dns, stale_add
 use crate::Run;
 use crate::envelope::Envelope;
 use crate::envelope::recording::now_unix_s;
+use crate::observe::ClusterRun as _;
 use crate::transaction::{api, keeps_changes, ports, workload_timeout};
 use crate::waiter::Waiter;
 

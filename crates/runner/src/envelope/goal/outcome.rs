@@ -8,7 +8,7 @@ use k3sup_rs_cluster::split_brain::best_view;
 use k3sup_rs_cluster::view::ClusterView;
 
 use super::{Expectation, Goal, count};
-use crate::envelope::plan::list;
+use k3sup_rs_cluster::change_plan::list;
 
 /// What the cluster says about one node.
 #[derive(Clone, Debug, Default)]

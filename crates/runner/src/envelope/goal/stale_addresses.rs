@@ -8,10 +8,10 @@ use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use crate::Run;
-use crate::envelope::plan::{ChangePlan, list};
 use crate::event::{Event, Status};
 use crate::health::has_custom_network;
 use crate::transaction::{api, drains};
+use k3sup_rs_cluster::change_plan::{ChangePlan, list};
 
 /// A host of the run with such pods.
 pub(super) struct Target<'a> {

@@ -16,10 +16,11 @@ use serde_json::{Map, Value as Json, json};
 
 use super::super::forecast::{overrides_path, settings};
 use super::kubelet;
+use crate::context::RunContext;
 use crate::hosts::host::HostRun;
 use crate::phases::repair::gets_release;
 use crate::survey::components::{KUBELET, file_destinations, inventory_settings};
-use crate::{NodeLocation, Run, RunContext};
+use crate::{NodeLocation, Run};
 
 const PROXY: &str = "kube-proxy-arg";
 const CONTROLLERS: &str = "kube-controller-manager-arg";

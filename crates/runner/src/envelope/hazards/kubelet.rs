@@ -9,8 +9,8 @@ use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
 use crate::Run;
-use crate::envelope::plan::list;
 use crate::transaction::api;
+use k3sup_rs_cluster::change_plan::list;
 
 const MAX_PODS: &str = "max-pods";
 const SYSCTLS: &str = "allowed-unsafe-sysctls";

@@ -207,7 +207,7 @@ impl Project {
         let token = if playbook.is_empty() { "" } else { "0123456789abcdef" };
         Job {
             playbook,
-            library: Library::new(None, self.dir.path()),
+            library: Library::new(&BUILT_INS, None, self.dir.path()),
             fleet: reach::fleet(&envelope.inventory, Secret::new(token)),
             options: self.options.clone(),
             connector: &self.connector,

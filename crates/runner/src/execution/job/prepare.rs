@@ -7,17 +7,17 @@ use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::playbook::{Inherited, VarLayer};
 use k3sup_rs_ansible::template::{TemplateError, Vars};
 
-use super::{
-    EvaluatedKeywords, ItemOutcome, ItemStage, Job, JobItem, TaskContext, fill_node_defaults,
-};
+use super::{EvaluatedKeywords, ItemOutcome, ItemStage, Job, JobItem, TaskContext};
 use crate::execution::items::{LoopCursor, LoopIteration, loop_iterations, render_label};
 use crate::execution::local_actions;
+use crate::execution::play_setup::LOCALHOST;
 use crate::execution::result_conditions::apply_result_conditions;
 use crate::files::module_content;
+use crate::hooks::Hooks;
 use crate::hosts::host::HostRun;
 use crate::hosts::login;
 
-impl TaskContext<'_, '_> {
+impl<'run, H: Hooks<'run>> TaskContext<'_, 'run, H> {
     /// Evaluates `step` for the host at index `owner`, as far as possible without contacting a
     /// host. Items that run on a different host or as a different user become separate jobs.
     pub(crate) fn prepare(&self, owner: usize, step: &TaskStep) -> Vec<Job> {
@@ -27,7 +27,7 @@ impl TaskContext<'_, '_> {
         };
         let mut jobs: Vec<Job> = Vec::new();
         while let Some(mut job) = self.prepare_next(&mut cursor, step) {
-            cursor.advance(self.context, step, &mut job);
+            cursor.advance(&self.run.context, step, &mut job);
             match jobs.last_mut().filter(|last| last.shares_session_with(&job)) {
                 Some(last) => last.items.append(&mut job.items),
                 None => jobs.push(job),
@@ -40,13 +40,13 @@ impl TaskContext<'_, '_> {
     /// returns the finished job as the error.
     pub(crate) fn start_loop(&self, owner: usize, step: &TaskStep) -> Result<LoopCursor, Box<Job>> {
         let mut job = Box::new(Job::new(owner));
-        let Some(host) = self.hosts.get(owner) else { return Err(job) };
+        let Some(host) = self.run.hosts.get(owner) else { return Err(job) };
         if step.task.loop_.is_none() {
             return Ok(LoopCursor::new(owner, vec![LoopIteration::default()]));
         }
-        let engine = &self.context.engine;
+        let engine = &self.run.context.engine;
         let vars = self.step_vars(host, step, &VarLayer::new(), VarLayer::new());
-        let outcome = match loop_iterations(self.context, step, &vars) {
+        let outcome = match loop_iterations(&self.run.context, step, &vars) {
             Ok(iterations) if iterations.is_empty() => return Err(job),
             Ok(iterations) => return Ok(LoopCursor::new(owner, iterations)),
             // An undefined list does not matter if the task is skipped anyway.
@@ -73,8 +73,8 @@ impl TaskContext<'_, '_> {
     /// Prepares the next item of `cursor` as a job of its own.
     pub(crate) fn prepare_next(&self, cursor: &mut LoopCursor, step: &TaskStep) -> Option<Job> {
         let (index, iteration) = cursor.next_iteration()?;
-        let host = self.hosts.get(cursor.owner)?;
-        let engine = &self.context.engine;
+        let host = self.run.hosts.get(cursor.owner)?;
+        let engine = &self.run.context.engine;
         let vars = self.step_vars(host, step, &cursor.earlier_results, iteration.vars.clone());
         let inherited = step.inherited.without_omitted(engine, &vars);
         let label = step.task.loop_.as_ref().map(|control| {
@@ -114,7 +114,7 @@ impl TaskContext<'_, '_> {
         step: &TaskStep,
         inherited: &Inherited,
     ) -> Result<ItemStage, Box<ItemOutcome>> {
-        let (engine, vars) = (&self.context.engine, &item.vars);
+        let (engine, vars) = (&self.run.context.engine, &item.vars);
         let to_outcome =
             |error| Box::new(ItemOutcome::from_template_error(&error, &step.task.mark));
         if let Some(condition) =
@@ -124,33 +124,33 @@ impl TaskContext<'_, '_> {
         }
         item.task_keywords.complete(engine, &step.task, inherited, vars).map_err(to_outcome)?;
         job.target = self.resolve_target(job.owner, step, inherited, vars)?;
-        let Some(target_host) = self.hosts.get(job.target) else {
+        let Some(target_host) = self.run.hosts.get(job.target) else {
             return Err(Box::new(ItemOutcome::failed("the task's host is not part of the run")));
         };
         // A delegate's own variables say how it is reached.
         let delegate_vars = (job.target != job.owner).then(|| {
             self.step_vars(target_host, step, &VarLayer::new(), item.iteration.vars.clone())
         });
-        let is_user_playbook = self.context.library.is_user_playbook();
+        let has_own_logins = !self.run.context.conventions.has_fixed_hosts;
         let scope = login::LoginScope {
             engine,
             host: target_host,
             inherited,
             task_vars: vars,
-            host_vars: delegate_vars.as_ref().filter(|_| is_user_playbook).unwrap_or(vars),
+            host_vars: delegate_vars.as_ref().filter(|_| has_own_logins).unwrap_or(vars),
         };
         job.user = scope.user().map_err(to_outcome)?;
-        if is_user_playbook {
+        if has_own_logins {
             job.login = Some(scope.login(job.user.is_some()).map_err(to_outcome)?);
         }
         let input = reject_async(step, &item.task_keywords)
             .and_then(|()| self.build_input(target_host, step, inherited, vars, job.user.clone()));
         item.has_secret = input.as_ref().is_ok_and(|input| !input.secrets.is_empty());
         input
-            .and_then(|input| local_actions::run_if_local(self.context, step, vars, input))
+            .and_then(|input| local_actions::run_if_local(&self.run.context, step, vars, input))
             // `failed_when` also applies to an invalid argument or a missing source file.
             .map_err(|outcome| {
-                Box::new(apply_result_conditions(self.context, step, vars, *outcome))
+                Box::new(apply_result_conditions(&self.run.context, step, vars, *outcome))
             })
     }
 
@@ -164,7 +164,7 @@ impl TaskContext<'_, '_> {
     ) -> Result<usize, Box<ItemOutcome>> {
         let mark = &step.task.mark;
         let text = |keyword: &Option<_>| {
-            keywords::text(&self.context.engine, keyword.as_ref(), vars)
+            keywords::text(&self.run.context.engine, keyword.as_ref(), vars)
                 .map_err(|error| Box::new(ItemOutcome::from_template_error(&error, mark)))
         };
         let sets_connection =
@@ -173,9 +173,9 @@ impl TaskContext<'_, '_> {
             (Some(name), _) => name,
             // The host's own `ansible_connection` takes precedence, and most hosts have one.
             (None, Some("local" | "ansible.builtin.local"))
-                if !self.hosts.get(owner).is_some_and(sets_connection) =>
+                if !self.run.hosts.get(owner).is_some_and(sets_connection) =>
             {
-                crate::LOCALHOST.to_owned()
+                LOCALHOST.to_owned()
             }
             _ => return Ok(owner),
         };
@@ -186,12 +186,12 @@ impl TaskContext<'_, '_> {
 
     /// Returns the index of the host named `name`.
     fn host_index(&self, name: &str) -> Result<usize, String> {
-        let index_of = |name: &str| self.hosts.iter().position(|host| host.name() == name);
-        let local = matches!(name, "127.0.0.1" | "::1").then_some(crate::LOCALHOST);
+        let index_of = |name: &str| self.run.hosts.iter().position(|host| host.name() == name);
+        let local = matches!(name, "127.0.0.1" | "::1").then_some(LOCALHOST);
         let location = index_of(name).or_else(|| local.and_then(index_of));
         match location {
             Some(location)
-                if self.hosts.get(location).is_some_and(|host| host.lost_reason.is_some()) =>
+                if self.run.hosts.get(location).is_some_and(|host| host.lost_reason.is_some()) =>
             {
                 Err(format!("the connection to {name} was lost earlier in the run"))
             }
@@ -209,7 +209,7 @@ impl TaskContext<'_, '_> {
         vars: &Vars,
         user: Option<String>,
     ) -> Result<ModuleInput, Box<ItemOutcome>> {
-        let (engine, options) = (&self.context.engine, &self.context.options);
+        let (engine, options) = (&self.run.context.engine, &self.run.context.options);
         let to_outcome = |error: TemplateError| {
             Box::new(ItemOutcome::from_template_error(&error, &step.task.mark))
         };
@@ -217,7 +217,6 @@ impl TaskContext<'_, '_> {
             .map_err(to_outcome)?;
         plan::check_argument_names(step.task.module, &input.args)
             .map_err(|reason| invalid_task(step, reason))?;
-        fill_node_defaults(self.cluster, target_host, step, &mut input);
         input.diff = keywords::eval_keyword(engine, inherited.diff.as_ref(), options.diff, vars)
             .map_err(to_outcome)?;
         input.verbosity = options.verbosity;
@@ -225,7 +224,8 @@ impl TaskContext<'_, '_> {
         input.check =
             keywords::eval_keyword(engine, check, options.check, vars).map_err(to_outcome)?;
         input.user = user;
-        module_content::content(self.context, target_host, step, vars, &mut input)?;
+        module_content::content(&self.run.context, target_host, step, vars, &mut input)?;
+        H::complete_input(self.run, target_host, step, &mut input);
         Ok(input)
     }
 }

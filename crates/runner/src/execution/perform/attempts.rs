@@ -15,10 +15,9 @@ use super::{ItemRunner, time_limits};
 use crate::context::RunContext;
 use crate::event::{Event, Status};
 use crate::execution::job::{ItemOutcome, ItemStage, JobItem};
-use crate::execution::log_quote::service_log;
 use crate::execution::pause_result::pause_result;
 use crate::execution::result_conditions::{apply_result_conditions, vars_with_result};
-use crate::execution::wait::{WaitLimits, node_service, pause, wait_for};
+use crate::execution::wait::{WaitLimits, pause, wait_for};
 use crate::files::fetch_file::fetch;
 use crate::hosts::reconnect::{ChangeOutcome, already_applied, refuse_retry, remaining_plan};
 
@@ -82,7 +81,7 @@ impl ItemRunner<'_, '_> {
             && item.stage.input().is_some_and(|input| input.check)
             && outcome.status == Status::Changed;
         let outcome = time_limits::record_job(self.context, self.host, item, outcome);
-        if is_predicted_change && !self.context.library.is_user_playbook() {
+        if is_predicted_change && self.context.conventions.has_own_defaults {
             return outcome;
         }
         let mut outcome = apply_result_conditions(self.context, self.step, &item.vars, outcome);
@@ -166,26 +165,11 @@ impl ItemRunner<'_, '_> {
         let notify = &item.task_keywords.notify;
         let changes = item.conditions.request(&planned.plan.changes);
         let (marker_count, outcome) = self.send(changes, notify, was_in_flight).await?;
-        let ChangeOutcome::Results(mut responses) = outcome else {
+        let ChangeOutcome::Results(responses) = outcome else {
             return Ok(Applied::Reconnected);
         };
         if item.conditions.record_conflict(&responses) {
             return Ok(Applied::Conflict);
-        }
-        if matches!(responses.last(), Some(Err(error)) if error.kind == HostErrorKind::Service)
-            && let Some(failed) = responses.len().checked_sub(marker_count + 1)
-            && let Some(changes) = self.second_start(planned, failed)
-        {
-            let (offset, outcome) = Box::pin(self.send(changes, &[], false)).await?;
-            let ChangeOutcome::Results(rest) = outcome else { return Ok(Applied::Reconnected) };
-            if rest.get(offset).is_some_and(Result::is_ok) {
-                let name = self.host.name();
-                context.warn(format!(
-                    "{name}: the node started at the second attempt; `k3sup-rs logs {name}` shows why"
-                ));
-                responses.pop();
-                responses.extend(rest.into_iter().skip(offset));
-            }
         }
         let first_error = responses.iter().find_map(|response| response.as_ref().err());
         let item_responses = responses.get(marker_count..).filter(|rest| !rest.is_empty());
@@ -199,19 +183,10 @@ impl ItemRunner<'_, '_> {
             .is_some_and(|it| matches!(it.kind, HostErrorKind::Service | HostErrorKind::Timeout))
             && let Some(name) = service_of(planned)
         {
-            outcome.hint = service_log(context, self.host, user, name, "").await.or(outcome.hint);
+            let log = context.hooks.quote_log(context, self.host, user, Some(name), "");
+            outcome.hint = log.await.or(outcome.hint);
         }
         Ok(Applied::Ended(Box::new(outcome)))
-    }
-
-    /// If the change at the index `failed` starts the node, returns the changes that continue the
-    /// plan. The service manager reports the first crash, which may be an accident.
-    fn second_start(&self, planned: &PlannedTask, failed: usize) -> Option<Vec<Change>> {
-        let changes = planned.plan.changes.get(failed..)?;
-        let Change::Service { name, action, .. } = changes.first()? else { return None };
-        let starts_node = matches!(action, ServiceAction::Start | ServiceAction::Restart)
-            && *name == node_service(self.host);
-        (starts_node && !self.context.library.is_user_playbook()).then(|| changes.to_vec())
     }
 
     async fn wait(
@@ -233,9 +208,9 @@ impl ItemRunner<'_, '_> {
             let default = || format!("waited for {}: {reason}", wait.what);
             outcome.fail(wait.message.clone().unwrap_or_else(default));
             if wait.until == WaitCondition::Ready {
-                let name = node_service(self.host);
+                let (context, user) = (self.context, self.user);
                 outcome.hint =
-                    service_log(self.context, self.host, self.user, &name, &reason).await;
+                    context.hooks.quote_log(context, self.host, user, None, &reason).await;
             }
         }
         Ok(())
@@ -289,7 +264,7 @@ fn needs_retry(
             }
             false
         }
-        Err(error) if context.library.is_user_playbook() => {
+        Err(error) if !context.conventions.isolates_failures => {
             let message = format!("`until` is still not true, and cannot be evaluated: {error}");
             outcome.record_template_error(&TemplateError { message, ..error });
             false
@@ -302,7 +277,7 @@ fn needs_retry(
 fn give_up(context: &RunContext<'_>, mut outcome: ItemOutcome, retries: u32) -> ItemOutcome {
     // As in Ansible, `failed_when` still decides whether the host fails.
     let is_tolerated =
-        context.library.is_user_playbook() && outcome.result.contains_key("failed_when_result");
+        !context.conventions.isolates_failures && outcome.result.contains_key("failed_when_result");
     if outcome.status != Status::Failed && !is_tolerated {
         outcome.status = Status::Failed;
         outcome.message = Some("`until` is still not true".to_owned());

@@ -12,11 +12,11 @@ use crate::execution::items::LoopCursor;
 use crate::execution::job::Job;
 use crate::execution::wait::pause;
 use crate::files::module_content::syntax;
-use crate::phases::quorum::check_safety;
+use crate::hooks::{Hooks, PlannedStep, Review};
+use crate::run::Run;
 use crate::variables::vars::PlayVars;
-use crate::{Run, transaction};
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Returns whether `step` has a loop whose items must run one after another.
     pub(crate) fn runs_item_by_item(
         &self,
@@ -78,15 +78,11 @@ impl Run<'_> {
             let prepare = |cursor: &mut LoopCursor| task_context.prepare_next(cursor, step);
             let mut jobs: Vec<Job> = cursors.iter_mut().filter_map(prepare).collect();
             self.process_jobs(&mut jobs, JobPhase::Plan, step).await;
-            let is_judged = transaction::applies(self);
-            if is_judged {
-                transaction::before_task(self, step, &mut jobs).await?;
+            let task = PlannedStep { step, vars, hosts: host_indices, is_whole: false };
+            match H::review_jobs(self, task, &mut jobs).await? {
+                Review::Approved => self.apply_jobs(&mut jobs, task).await,
+                Review::Executed => self.forget_stale_observations(step),
             }
-            let findings = check_safety(self, &jobs).await?.unwrap_or_default();
-            if is_judged && findings.is_empty() {
-                Box::pin(transaction::before_changes(self, step, &jobs)).await?;
-            }
-            self.apply_jobs(&mut jobs, &findings, step, vars, host_indices).await?;
             for (cursor, job) in cursors.iter_mut().zip(&mut jobs) {
                 cursor.advance(&self.context, step, job);
             }

@@ -17,15 +17,16 @@ use k3sup_rs_ansible::playbook::program::{
 };
 use k3sup_rs_ansible::template::Var;
 
-use crate::Run;
 use crate::event::Status;
 use crate::execution::items::render_label;
 use crate::execution::job::{ItemStage, Job, JobItem, TaskContext};
 use crate::execution::perform::send_together;
 use crate::execution::play::PlayState;
+use crate::hooks::Hooks;
 use crate::hosts::host::HostRun;
 use crate::hosts::invalidation::altered_by;
 use crate::hosts::quick_change::path_of_quick_change;
+use crate::run::Run;
 
 /// The modules that set no variables, and succeed if their changes do.
 const MODULES: [&str; 7] =
@@ -65,7 +66,11 @@ impl PredictedHost {
     }
 
     /// Plans `step`, unless that needs another observation.
-    fn plan(&mut self, context: &TaskContext<'_, '_>, step: &TaskStep) -> Option<Job> {
+    fn plan<'run, H: Hooks<'run>>(
+        &mut self,
+        context: &TaskContext<'_, 'run, H>,
+        step: &TaskStep,
+    ) -> Option<Job> {
         if !self.flow.runs(step) {
             return None;
         }
@@ -84,7 +89,7 @@ impl PredictedHost {
     }
 }
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Returns whether a host has been sent `step` with an earlier task.
     pub(crate) fn was_sent_ahead(&self, step: &ProgramStep) -> bool {
         matches!(step, ProgramStep::Task(step) if self.hosts.iter().any(|it| it.is_ahead_at(step)))
@@ -130,7 +135,7 @@ impl Run<'_> {
     ) -> bool {
         let machines = jobs.iter().filter_map(|job| self.hosts.get(job.owner)?.remote_machine_id());
         // The safety checks of a cluster see one task at a time.
-        self.context.library.is_user_playbook()
+        !self.context.conventions.has_known_effects
             && self.server_count == 0
             && !position.play_state.is_free
             && !self.context.options.check

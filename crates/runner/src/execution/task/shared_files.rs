@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 use k3sup_rs_ansible::playbook::program::TaskStep;
 
 use super::JobPhase;
-use crate::Run;
 use crate::execution::job::Job;
+use crate::hooks::Hooks;
+use crate::run::Run;
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Returns whether each of `jobs` must see the files that the earlier ones have written.
     pub(super) fn may_share_files(&self, jobs: &[Job], throttle: u32) -> bool {
-        if !self.context.library.is_user_playbook() || !jobs.iter().any(Job::only_edits_files) {
+        if self.context.conventions.has_known_effects || !jobs.iter().any(Job::only_edits_files) {
             return false;
         }
         let targets: BTreeSet<usize> = jobs.iter().map(|job| job.target).collect();

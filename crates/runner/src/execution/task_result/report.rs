@@ -4,11 +4,12 @@ use k3sup_rs_ansible::playbook::program::TaskStep;
 use serde_json::Value as Json;
 
 use super::FinishedItem;
-use crate::Run;
 use crate::event::{HIDDEN, Status, TaskResult};
 use crate::execution::job::{ItemOutcome, ItemStage, Job, JobItem};
+use crate::hooks::Hooks;
+use crate::run::Run;
 
-impl Run<'_> {
+impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Emits a result for each item, or one for a loop without items.
     pub(super) fn report_results(
         &self,
@@ -53,8 +54,8 @@ impl Run<'_> {
     }
 
     /// Shows the warnings of a built-in task before its changes, because they may explain a long wait.
-    pub(in crate::execution) fn report_planned_warnings(&mut self, jobs: &[Job]) {
-        for job in jobs.iter().filter(|_| !self.context.library.is_user_playbook()) {
+    pub(crate) fn report_planned_warnings(&mut self, jobs: &[Job]) {
+        for job in jobs.iter().filter(|_| self.context.conventions.reports_progress) {
             let Some(host) = self.hosts.get_mut(job.owner) else { continue };
             for item in job.items.iter().filter(|item| !item.task_keywords.no_log) {
                 let ItemStage::Planned(_, planned) = &item.stage else { continue };
@@ -84,7 +85,7 @@ impl Run<'_> {
         let is_message =
             outcome.is_displayed && matches!(outcome.status, Status::Ok | Status::Changed);
         let is_verbose = context.options.verbosity > 0 && !item.has_secret;
-        if !context.library.is_user_playbook()
+        if context.conventions.reports_progress
             || item.task_keywords.no_log
             || !(is_message || is_verbose)
         {

@@ -10,13 +10,14 @@ use k3sup_rs_cluster::checks::{
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_distribution::RunState as _;
 use serde_json::Value as Json;
 
 use super::{is_agent, is_silent, service_of, service_read};
 use crate::event::EventSink;
 use crate::hosts::host::HostRun;
+use crate::observe::ClusterRun as _;
 use crate::phases::no_plays;
+use crate::policy::new_run;
 use crate::survey::inspection::{find_hand_mounts, inspect_hosts};
 use crate::survey::{SurveyDepth, drop_ins};
 use crate::transaction::keeps_changes;
@@ -49,7 +50,7 @@ pub fn require_files<'a>(
     sink: &'a mut dyn EventSink,
 ) -> LocalBoxFuture<'a, Result<(), Failure>> {
     Box::pin(async move {
-        let mut run = Run::new(job, sink)?;
+        let mut run = new_run(job, sink)?;
         run.gather(&no_plays()).await?;
         refuse_missing_files(&mut run, kind, |_| true).await
     })

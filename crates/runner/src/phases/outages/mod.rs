@@ -25,9 +25,12 @@ use super::repair::process::{is_frozen, process_read, restart_count, restart_cou
 use super::{Phase, has_phase, no_plays};
 use crate::cluster::ClusterState;
 use crate::event::EventSink;
-use crate::execution::readiness::CrashCounter;
-use crate::execution::wait::{node_service, pause};
+use crate::execution::wait::pause;
 use crate::hosts::host::HostRun;
+use crate::node::node_service;
+use crate::node::readiness::CrashCounter;
+use crate::observe::ClusterRun as _;
+use crate::policy::new_run;
 use crate::{Job, Run};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,7 +50,7 @@ pub fn require_nodes<'a>(
     sink: &'a mut dyn EventSink,
 ) -> LocalBoxFuture<'a, Result<(), Failure>> {
     Box::pin(async move {
-        let mut run = Run::new(job, sink)?;
+        let mut run = new_run(job, sink)?;
         run.gather(&no_plays()).await?;
         refuse_outages(&mut run, requirement).await
     })
@@ -79,7 +82,7 @@ pub(super) async fn require(run: &mut Run<'_>, requirement: Requirement) -> Resu
 
 /// Refuses the restart of an agent that could not register again.
 pub(super) async fn check_agent_restart(run: &mut Run<'_>) -> Result<(), Failure> {
-    if run.context.library.is_user_playbook() || targets_servers(&run.hosts) {
+    if !run.policy.is_operation || targets_servers(&run.hosts) {
         return Ok(());
     }
     Box::pin(refuse_outages(run, Requirement::ServersForTargets)).await

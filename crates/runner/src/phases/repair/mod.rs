@@ -28,6 +28,7 @@ use crate::address::NodeLocation;
 use crate::cluster::ClusterState;
 use crate::context::RunContext;
 use crate::hosts::host::HostRun;
+use crate::node::state_of;
 
 const PLAN_VARIABLE: &str = "k3sup_repairs";
 
@@ -65,7 +66,7 @@ pub(crate) async fn prepare_play(run: &mut Run<'_>, play: &Play) {
     let is_planned = run.special_vars.contains_key(PLAN_VARIABLE);
     for host in &mut run.hosts {
         let Some(location) = run.cluster.locations.get(host.name()) else { continue };
-        host.ready_read = Some(location.ready_read(0));
+        state_of(host).ready_read = Some(location.ready_read(0));
         // A change to one node may have broken another.
         if is_planned && run.changed && !run.context.options.check {
             host.invalidate_reads(&[location.ready_read(0)]);
@@ -349,7 +350,7 @@ fn previous_files_of(run: &Run<'_>, host: &HostRun) -> Option<Result<PreviousFil
         || !host.run_files.markers.iter().any(|marker| marker == RESTART_MARKER);
     // The files of a killed run have proved themselves, so the ones before them are obsolete.
     let is_obsolete =
-        has_restarted && node.problem().is_none() && !run.transactions.is_open(host.name());
+        has_restarted && node.problem().is_none() && !run.policy.transactions.is_open(host.name());
     let index = host.host_state.answer(&index_read(layout)).filter(|_| !is_obsolete);
     Some(PreviousFiles::from_index(layout, index))
 }

@@ -13,6 +13,8 @@ use serde_json::json;
 use crate::context::RunContext;
 use crate::execution::pending;
 use crate::hosts::host::HostRun;
+use crate::node::NodeState;
+use crate::node::state_of;
 
 /// The notification with which a task requests a restart.
 pub(crate) const RESTART: &str = "restart the node";
@@ -74,6 +76,11 @@ impl Damage {
         );
         host.warn_once(context, &warning);
     }
+}
+
+/// Returns the files that a rollback of `host` would restore, if the run may roll its node back.
+pub(crate) fn of(host: &HostRun) -> Option<&PreviousFiles> {
+    host.extensions.get::<NodeState>()?.previous_files.as_ref()
 }
 
 pub(crate) fn directory(layout: &Layout) -> String {
@@ -189,7 +196,7 @@ impl PreviousFiles {
     /// Stores the list in `host`, and in its variable `k3sup_previous_files`.
     pub(super) fn attach_to(self, host: &mut HostRun) {
         host.set_var("k3sup_previous_files", Var::Plain(json!(self.files)));
-        host.previous_files = Some(self);
+        state_of(host).previous_files = Some(self);
     }
 
     /// Returns whether `path` holds settings and is not saved yet. An older binary may not read the
@@ -241,7 +248,7 @@ pub(crate) async fn save_before(
     notify: &[String],
     changes: &[Change],
 ) -> Result<Vec<Change>, RemoteError> {
-    let Some(mut previous) = host.previous_files.take() else { return Ok(Vec::new()) };
+    let Some(mut previous) = state_of(host).previous_files.take() else { return Ok(Vec::new()) };
     let (mut saving, requests_restart) = (Vec::new(), notify.iter().any(|name| name == RESTART));
     for change in changes {
         let (Change::PutFile { path, .. } | Change::Remove { path }) = change else { continue };
@@ -268,7 +275,7 @@ pub(crate) async fn retire(
     context: &RunContext<'_>,
     host: &mut HostRun,
 ) -> Result<Option<PreviousFiles>, RemoteError> {
-    let Some(previous) = host.previous_files.take() else { return Ok(None) };
+    let Some(previous) = state_of(host).previous_files.take() else { return Ok(None) };
     PreviousFiles::empty(&previous.layout).attach_to(host);
     host.pending_handlers.insert(RESTART.to_owned());
     pending::clear_markers(context, host).await?;
@@ -283,7 +290,9 @@ pub(crate) async fn reload(
     host: &mut HostRun,
     user: Option<&str>,
 ) -> Result<(), RemoteError> {
-    if let Some(PreviousFiles { layout, .. }) = host.previous_files.take_if(|it| !it.is_empty()) {
+    if let Some(PreviousFiles { layout, .. }) =
+        state_of(host).previous_files.take_if(|it| !it.is_empty())
+    {
         let index = host.read_uncached(context, user, index_read(&layout)).await?;
         let files = PreviousFiles::from_index(&layout, Some(&index));
         let files = files.inspect_err(|damage| damage.report(context, host));

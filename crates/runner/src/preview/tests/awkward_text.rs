@@ -168,7 +168,7 @@ fn no_value_changes_the_structure_of_a_file() {
                 vars.insert(name.to_owned(), Var::Plain(value));
             }
             let request = PreviewRequest { host, template, vars, secrets: true };
-            preview(&fleets[usize::from(needs_k3s)], &Library::built_in(), request)
+            preview(&fleets[usize::from(needs_k3s)], &Library::built_in(&BUILT_INS), request)
                 .map(|preview| preview.text)
         };
         for (index, (name, plain)) in

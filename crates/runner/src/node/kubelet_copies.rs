@@ -10,6 +10,7 @@ use k3sup_rs_cluster::protocol::{Change, Read, ReadResult, ServiceAction};
 use k3sup_rs_ssh::RemoteError;
 use serde_json::json;
 
+use super::state_of;
 use crate::context::RunContext;
 use crate::hosts::host::HostRun;
 use crate::phases::repair::was_broken;
@@ -75,7 +76,7 @@ pub(super) async fn move_aside(
     let path = |name: &str| format!("{parent}/{DIRECTORY}/{name}");
     let reads = COPIES.map(|(_, name)| Read::Path { path: path(name), follow: false, hash: false });
     let found = host.read_all_uncached(context, user, reads.into()).await?;
-    let (mut moves, mut origins) = (Vec::new(), host.kubelet_copies.origins);
+    let (mut moves, mut origins) = (Vec::new(), state_of(host).kubelet_copies.origins);
     for (((argument, name), found), origin) in COPIES.into_iter().zip(found).zip(&mut origins) {
         // A user who cannot see the directory cannot change it either.
         let Ok(ReadResult::Path(facts)) = found else { continue };
@@ -107,8 +108,9 @@ pub(super) async fn move_aside(
         }
     }
     let stop = changes.iter().find_map(|it| stop_before(it, &k3s));
-    let had_started = host.kubelet_copies.has_started;
-    host.kubelet_copies = KubeletCopies { origins, has_started: had_started || stop.is_some() };
+    let had_started = state_of(host).kubelet_copies.has_started;
+    state_of(host).kubelet_copies =
+        KubeletCopies { origins, has_started: had_started || stop.is_some() };
     // A K3s that is still starting with its former settings would write the copies again. A healthy
     // one is not stopped, because only a restart also restarts the units that require it.
     let may_write = !moves.is_empty() && (had_started || was_broken(host));

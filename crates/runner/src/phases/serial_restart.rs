@@ -7,9 +7,10 @@ use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::protocol::{Change, ServiceAction};
 use k3sup_rs_core::error::Failure;
 
-use super::job::Job;
 use crate::Run;
 use crate::context::RunContext;
+use crate::execution::job::Job;
+use crate::observe::ClusterRun as _;
 use crate::phases::quorum::check_safety;
 use crate::waiter::Waiter;
 
@@ -18,11 +19,10 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns whether `jobs`, which are unsafe to run concurrently, may be safe one at a time.
 /// That does not hold for stopping servers, which do not come back.
-pub(crate) fn can_run_serially(context: &RunContext<'_>, jobs: &[Job]) -> bool {
+pub(crate) fn can_run_serially(run: &Run<'_>, jobs: &[Job]) -> bool {
     let is_stop =
         |change: &&Change| matches!(change, Change::Service { action: ServiceAction::Stop, .. });
-    context.library.is_user_playbook()
-        && jobs.iter().flat_map(Job::changes).filter(is_stop).count() < 2
+    !run.policy.is_operation && jobs.iter().flat_map(Job::changes).filter(is_stop).count() < 2
 }
 
 /// Executes the jobs one at a time (a `throttle` of 1), each as soon as it is safe.

@@ -9,43 +9,48 @@ use serde::Serialize;
 const NAMES_MAX: usize = 20;
 
 /// The variables that `host-settings.yml` applies.
-pub(super) const HOST_SETTINGS: [&str; 3] = ["kernel_modules", "node_packages", "sysctl"];
+pub const HOST_SETTINGS: [&str; 3] = ["kernel_modules", "node_packages", "sysctl"];
 
 /// The settings, objects and nodes that a command changes. It contains no secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(tag = "event", rename = "plan")]
 pub struct ChangePlan {
-    pub(super) settings: Vec<SettingChange>,
+    /// The settings that change.
+    pub settings: Vec<SettingChange>,
     /// The Kubernetes objects, by what happens to them: `create`, `update` or `delete`.
-    pub(super) objects: BTreeMap<&'static str, Vec<String>>,
+    pub objects: BTreeMap<&'static str, Vec<String>>,
     /// The hosts, by what happens to their node: `install`, `migrate`, `rejoin`, `start` or `restart`.
-    pub(super) nodes: BTreeMap<&'static str, Vec<String>>,
+    pub nodes: BTreeMap<&'static str, Vec<String>>,
     /// The hosts, by how their packages or kernel settings differ from the inventory, or which of their pods are replaced.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) drift: BTreeMap<String, Vec<String>>,
+    pub drift: BTreeMap<String, Vec<String>>,
     /// Whether applying the earlier inventory would not undo the change.
     #[serde(skip)]
-    pub(super) is_destructive: bool,
+    pub is_destructive: bool,
     /// Whether the cluster has only a store.
     #[serde(skip)]
-    pub(super) lacks_kubernetes: bool,
+    pub lacks_kubernetes: bool,
 }
 
 /// The change of one setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub(super) struct SettingChange {
-    pub(super) name: String,
-    /// The values; `None` if the setting is not set.
-    pub(super) before: Option<String>,
-    pub(super) after: Option<String>,
-    pub(super) default: Option<String>,
+pub struct SettingChange {
+    /// Its name, such as `snapshot.retention`.
+    pub name: String,
+    /// The old value; `None` if the setting was not set.
+    pub before: Option<String>,
+    /// The new value; `None` if the setting is not set.
+    pub after: Option<String>,
+    /// The value that applies if it is not set.
+    pub default: Option<String>,
     /// The hosts on which it changes; empty if these are all that have it.
-    pub(super) hosts: Vec<String>,
+    pub hosts: Vec<String>,
     /// A consequence that the values do not show.
-    pub(super) effect: Option<String>,
+    pub effect: Option<String>,
 }
 
-pub(super) fn list(names: &[impl AsRef<str>]) -> String {
+/// Joins `names` for a line of text, and counts those that do not fit.
+pub fn list(names: &[impl AsRef<str>]) -> String {
     let shown: Vec<&str> = names.iter().take(NAMES_MAX).map(AsRef::as_ref).collect();
     match names.len() - shown.len() {
         0 => shown.join(", "),
@@ -67,7 +72,8 @@ impl fmt::Display for SettingChange {
 }
 
 impl ChangePlan {
-    pub(super) fn is_empty(&self) -> bool {
+    /// Returns whether nothing changes.
+    pub fn is_empty(&self) -> bool {
         self.settings.is_empty()
             && self.objects.is_empty()
             && self.nodes.is_empty()
@@ -76,7 +82,7 @@ impl ChangePlan {
 
     /// Removes the drift that only follows from a change in `settings`. The difference of a kernel
     /// parameter starts with its name.
-    pub(super) fn omit_explained_drift(&mut self) {
+    pub fn omit_explained_drift(&mut self) {
         let names: Vec<&str> = self.settings.iter().map(|it| it.name.as_str()).collect();
         if !names.iter().any(|name| HOST_SETTINGS.iter().any(|it| name.starts_with(it))) {
             return;

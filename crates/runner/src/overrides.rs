@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::{self, Node, SourcePosition, Value};
 
-use super::library::{Library, OverrideDirectory};
-use super::source_files::read;
 use crate::distribution::embedded_files;
+use crate::files::library::{Library, OverrideDirectory};
+use crate::files::source_files::read;
 
 /// The names that built-in playbooks once had, each with the file that does the work now. The user's
 /// own playbooks share `./playbooks` with the overrides, so only its name shows that a file is one.

@@ -7,11 +7,11 @@ use k3sup_rs_cluster::protocol::{Read, ReadResult, ServiceFacts};
 use k3sup_rs_cluster::view::KubernetesView;
 use k3sup_rs_ssh::RemoteError;
 
-use super::progress::WaitProgress;
-use super::wait::node_service;
+use super::node_service;
 use crate::context::RunContext;
 use crate::hosts::host::HostRun;
 use crate::phases::repair::process::{restart_count, restart_count_read};
+use crate::waiter::WaitProgress;
 
 /// The time for which the host waits before it responds.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -91,18 +91,18 @@ impl Allowance {
 }
 
 /// A wait until the node of a host is ready.
-pub(super) struct NodeWait<'a, 'c> {
-    pub(super) context: &'a RunContext<'c>,
-    pub(super) host: &'a mut HostRun,
-    pub(super) user: Option<&'a str>,
+pub(crate) struct NodeWait<'a, 'c> {
+    pub(crate) context: &'a RunContext<'c>,
+    pub(crate) host: &'a mut HostRun,
+    pub(crate) user: Option<&'a str>,
     /// The read of the node's readiness.
-    pub(super) read: Read,
-    pub(super) fails_on_crash: bool,
+    pub(crate) read: Read,
+    pub(crate) fails_on_crash: bool,
 }
 
 impl NodeWait<'_, '_> {
     /// Returns `Ok`, or the reason that the node is not ready.
-    pub(super) async fn run(mut self, limit: Duration) -> Result<Result<(), String>, RemoteError> {
+    pub(crate) async fn run(mut self, limit: Duration) -> Result<Result<(), String>, RemoteError> {
         let (started_at, mut allowance) = (Instant::now(), Allowance::new(limit));
         let mut progress = WaitProgress::start();
         let mut crashes = CrashCounter::of(self.host);

@@ -7,37 +7,16 @@ use k3sup_rs_cluster::protocol::{
 };
 use k3sup_rs_ssh::RemoteError;
 
-use super::wait::{node_service, pause};
+use super::{NodeState, node_service};
 use crate::context::RunContext;
+use crate::execution::wait::pause;
 use crate::hosts::fleet::FleetHost;
 use crate::hosts::host::HostRun;
 use crate::hosts::reconnect::ChangeOutcome;
-use crate::waiter::WaitContext;
-
-/// The time before the first report, and the least time between two.
-const INTERVAL: Duration = Duration::from_secs(10);
+use crate::waiter::{REPORT_INTERVAL, WaitProgress};
 
 /// The time that such a step gets to end by itself after an interruption.
 const INTERRUPTION_GRACE: Duration = Duration::from_secs(5);
-
-/// Reports the unmet condition of a wait whenever it changes.
-pub(crate) struct WaitProgress {
-    reported_at: Instant,
-    reason: String,
-}
-
-impl WaitProgress {
-    pub(crate) fn start() -> Self {
-        Self { reported_at: Instant::now(), reason: String::new() }
-    }
-
-    pub(crate) fn report(&mut self, context: &impl WaitContext, host: &str, reason: &str) {
-        if self.reported_at.elapsed() >= INTERVAL && self.reason != reason {
-            *self = Self { reason: reason.to_owned(), ..Self::start() };
-            context.report_wait(host, reason);
-        }
-    }
-}
 
 /// Returns the subject of a change that waits on the host, and the read of what it waits for.
 fn awaited_by(host: &HostRun, change: &Change) -> Option<(String, Read)> {
@@ -45,7 +24,7 @@ fn awaited_by(host: &HostRun, change: &Change) -> Option<(String, Read)> {
         Change::Service { name, action: ServiceAction::Start | ServiceAction::Restart, .. }
             if *name == node_service(host) =>
         {
-            Some((host.name().to_owned(), host.ready_read.clone()?))
+            Some((host.name().to_owned(), host.extensions.get::<NodeState>()?.ready_read.clone()?))
         }
         Change::Kubernetes { api, action: ApiAction::FinishMaintenance { node, .. } } => {
             let query = ApiQuery::WorkloadsRecovered(node.clone());
@@ -118,13 +97,13 @@ async fn watch(
     read: Read,
 ) -> Result<(), RemoteError> {
     let mut progress = WaitProgress::start();
-    tokio::time::sleep(INTERVAL).await;
+    tokio::time::sleep(REPORT_INTERVAL).await;
     let mut session = context.connector.connect(login, user).await?;
     loop {
         let result = session.read(vec![read.clone()]).await?.pop();
         if let Some(Ok(ReadResult::Ready(Err(reason)))) = result {
             progress.report(context, subject, &reason);
         }
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(REPORT_INTERVAL).await;
     }
 }
