@@ -111,8 +111,8 @@ fn operations_do_not_parse_arguments() {
 }
 
 #[test]
-fn the_runner_names_distributions_in_one_module() {
-    let sources = root().join("crates/runner/src");
+fn the_safeguards_name_distributions_in_one_module() {
+    let sources = root().join("crates/safeguards/src");
     for file in walk(&sources).into_iter().filter(|path| path.extension() == Some("rs".as_ref())) {
         let text = read(&file);
         let names_one = text.contains("k3sup_rs_k3s") || text.contains("k3sup_rs_builtin");

@@ -1,6 +1,6 @@
 //! Every command of the program runs in its envelope. The runner's tests cover each verdict and slip.
 
-use k3sup_rs_runner::envelope::OperationSpec;
+use k3sup_rs_safeguards::envelope::OperationSpec;
 use serde_json::Value as Json;
 
 use crate::support::store::Store;

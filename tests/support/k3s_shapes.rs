@@ -3,7 +3,7 @@
 
 use std::process::Output;
 
-use k3sup_rs_runner::envelope::OperationSpec;
+use k3sup_rs_safeguards::envelope::OperationSpec;
 use serde_json::Value as Json;
 
 use super::scenarios::Report;

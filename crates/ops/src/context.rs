@@ -7,10 +7,10 @@ use std::sync::Arc;
 use k3sup_rs_ansible::inventory::{Inventory, ValidationLevel};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::risk::{Harm, Risk};
-use k3sup_rs_runner::envelope::Envelope;
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions, ProgressCallback};
 use k3sup_rs_runner::waiter::WaitContext;
 use k3sup_rs_runner::{Library, PlayDefaults, SharedSearchPaths};
+use k3sup_rs_safeguards::envelope::Envelope;
 use parking_lot::Mutex;
 
 use crate::inventory_source::{self, DEFAULT_INVENTORY};
@@ -345,7 +345,7 @@ impl Context {
     pub fn library(&self, purpose: Purpose) -> Library {
         let current_dir = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
         let library = Library::new(
-            &k3sup_rs_runner::BUILT_INS,
+            &k3sup_rs_safeguards::BUILT_INS,
             self.options.playbook_dir.as_deref(),
             &current_dir,
         );

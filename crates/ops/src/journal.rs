@@ -7,10 +7,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use etcetera::BaseStrategy;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::envelope::OperationRecord;
 use k3sup_rs_runner::history::{RunHistory, RunRecord, RunStatus};
 use k3sup_rs_runner::operator::owner;
 use k3sup_rs_runner::{Journal, JournalFooter, JournalHeader, history, step_journal};
+use k3sup_rs_safeguards::envelope::OperationRecord;
 
 use crate::cluster_state::io_failure;
 use crate::failures::no_home;

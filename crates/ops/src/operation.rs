@@ -1,13 +1,15 @@
-//! Runs a command that changes a cluster inside its envelope (see [`k3sup_rs_runner::envelope`]).
+//! Runs a command that changes a cluster inside its envelope (see [`k3sup_rs_safeguards::envelope`]).
 
 use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::envelope::{ClusterRecords, Envelope, Supervisor, read_records, supervise};
-pub(crate) use k3sup_rs_runner::envelope::{Expectation, OperationSpec};
 use k3sup_rs_runner::event::{ChangePlan, Event, EventSink};
+use k3sup_rs_safeguards::envelope::{
+    ClusterRecords, Envelope, Supervisor, read_records, supervise,
+};
+pub(crate) use k3sup_rs_safeguards::envelope::{Expectation, OperationSpec};
 
 use crate::client::{ClientResult, HostClient};
 use crate::context::Context;

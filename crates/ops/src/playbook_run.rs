@@ -7,11 +7,12 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml::report;
-use k3sup_rs_runner::envelope::{OperationSpec, Participation, execute};
 use k3sup_rs_runner::event::{ChangePlan, Event, EventSink};
 use k3sup_rs_runner::reach::{InventoryConnector, ProgressCallback, fleet};
-use k3sup_rs_runner::token::TokenPolicy;
-use k3sup_rs_runner::{Fleet, Job, Library, Options, Phase, RunSummary, inspect_run, list};
+use k3sup_rs_runner::{Fleet, Job, Library, Options, RunSummary, inspect_run, list};
+use k3sup_rs_safeguards::Phase;
+use k3sup_rs_safeguards::envelope::{OperationSpec, Participation, execute};
+use k3sup_rs_safeguards::token::TokenPolicy;
 use k3sup_rs_ssh::Progress;
 use parking_lot::Mutex;
 
@@ -211,7 +212,7 @@ impl<'a> PlaybookRun<'a> {
             .then(|| {
                 journal::start(
                     &id,
-                    k3sup_rs_runner::command_name(&library, name),
+                    k3sup_rs_safeguards::command_name(&library, name),
                     context,
                     &inventory,
                 )

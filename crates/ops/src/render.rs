@@ -9,8 +9,9 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_runner::LibraryFile;
 use k3sup_rs_runner::reach::fleet;
-use k3sup_rs_runner::{LibraryFile, PreviewRequest, preview_with_warnings};
+use k3sup_rs_safeguards::{PreviewRequest, preview_with_warnings};
 use serde_json::json;
 
 use crate::failures::bad_input;

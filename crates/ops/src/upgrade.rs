@@ -10,7 +10,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_runner::reach::fleet;
-use k3sup_rs_runner::{Requirement, require_nodes};
+use k3sup_rs_safeguards::{Requirement, require_nodes};
 
 use crate::membership::refused;
 use crate::observer::Discard;

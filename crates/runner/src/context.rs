@@ -139,36 +139,45 @@ impl PlayDefaults {
 }
 
 /// The state shared by all hosts of a run.
-pub(super) struct RunContext<'a> {
-    pub(super) options: Options,
-    pub(super) engine: Engine,
+pub struct RunContext<'a> {
+    /// The run's options.
+    pub options: Options,
+    /// The template engine.
+    pub engine: Engine,
     /// The control node, which collects the warnings of lookups.
     pub(super) control_node: Option<Arc<dyn LookupContext>>,
-    pub(super) library: Library,
-    pub(super) connector: &'a dyn Connector,
-    pub(super) masker: Masker,
-    pub(super) interrupted: Arc<AtomicBool>,
+    /// The playbooks and templates.
+    pub library: Library,
+    /// The connector that opens sessions.
+    pub connector: &'a dyn Connector,
+    /// Hides the secrets in what is shown.
+    pub masker: Masker,
+    /// Whether the user has interrupted the run.
+    pub interrupted: Arc<AtomicBool>,
     /// The run's unique ID.
-    pub(super) id: String,
+    pub id: String,
     /// The number of background tasks started so far.
     pub(super) background_job_count: AtomicU32,
     /// The departures of the playbook from Ansible's semantics.
-    pub(super) conventions: Conventions,
+    pub conventions: Conventions,
     /// The hooks for the work on one host.
-    pub(super) hooks: Box<dyn HostHooks + 'a>,
+    pub hooks: Box<dyn HostHooks + 'a>,
     /// Whether events are dropped, because a later run repeats them.
-    pub(super) is_muted: Cell<bool>,
-    pub(super) sinks: Mutex<EventSinks<'a>>,
+    pub is_muted: Cell<bool>,
+    /// The destinations of events.
+    pub sinks: Mutex<EventSinks<'a>>,
 }
 
 /// The destinations of events.
-pub(super) struct EventSinks<'a> {
-    pub(super) report: &'a mut dyn EventSink,
+pub struct EventSinks<'a> {
+    /// The report for the user.
+    pub report: &'a mut dyn EventSink,
     pub(super) journal: Option<Journal>,
 }
 
 impl RunContext<'_> {
-    pub(super) fn emit(&self, event: &Event) {
+    /// Sends `event` to the journal and the report.
+    pub fn emit(&self, event: &Event) {
         if self.is_muted.get() {
             return;
         }
@@ -181,7 +190,7 @@ impl RunContext<'_> {
     }
 
     /// Prompts the user.
-    pub(super) fn prompt(&self, question: &str, echo: bool) -> Option<String> {
+    pub fn prompt(&self, question: &str, echo: bool) -> Option<String> {
         self.sinks.lock().report.ask(&self.masker.mask(question), echo)
     }
 
@@ -199,7 +208,8 @@ impl RunContext<'_> {
         }
     }
 
-    pub(super) fn warn(&self, message: impl Into<String>) {
+    /// Shows `message` without its secrets.
+    pub fn warn(&self, message: impl Into<String>) {
         self.emit(&Event::Warning { message: self.masker.mask(&message.into()) });
     }
 
@@ -236,20 +246,18 @@ impl RunContext<'_> {
         format!("{}.{}", self.id, self.background_job_count.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub(super) fn is_interrupted(&self) -> bool {
+    /// Returns whether the user has interrupted the run.
+    pub fn is_interrupted(&self) -> bool {
         self.interrupted.load(Ordering::Relaxed)
     }
 
     /// Runs `tasks`, one future per host, with as much concurrency as the options allow.
-    pub(super) async fn for_all_hosts<F: Future>(
-        &self,
-        tasks: impl Iterator<Item = F>,
-    ) -> Vec<F::Output> {
+    pub async fn for_all_hosts<F: Future>(&self, tasks: impl Iterator<Item = F>) -> Vec<F::Output> {
         futures::stream::iter(tasks).buffer_unordered(self.concurrency(1).min(4096)).collect().await
     }
 
     /// Returns the number of hosts to process concurrently, which is at least `minimum`.
-    pub(super) fn concurrency(&self, minimum: usize) -> usize {
+    pub fn concurrency(&self, minimum: usize) -> usize {
         match self.options.forks {
             0 => usize::MAX,
             forks => forks.max(minimum).max(1),

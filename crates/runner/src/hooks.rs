@@ -24,7 +24,7 @@ use crate::variables::vars::PlayVars;
 
 /// The policy of a run, in the order in which the run calls it. Hosts are given by their indices.
 #[expect(async_fn_in_trait, reason = "a run stays on one thread")]
-pub(crate) trait Hooks<'a>: Sized {
+pub trait Hooks<'a>: Sized {
     /// What the policy observes. The hosts' variables are built again whenever it changes.
     type Cluster: Any + Clone + Send + Sync;
 
@@ -123,7 +123,7 @@ pub(crate) trait Hooks<'a>: Sized {
 }
 
 /// The part of [`Hooks`] that sees one host, and not the run.
-pub(crate) trait HostHooks {
+pub trait HostHooks {
     /// Returns how the run presents itself in a host's lock.
     fn lock_terms(&self) -> &LockTerms;
 
@@ -158,36 +158,36 @@ pub(crate) trait HostHooks {
 }
 
 /// The end of a wait: `Ok`, or the unmet condition.
-pub(crate) type WaitResult = Result<(), String>;
+pub type WaitResult = Result<(), String>;
 
 /// Returns the policy's variables for a host, given whether its facts are known.
-pub(crate) type HookVarSource = Box<dyn Fn(&FleetHost, bool) -> HookVars + Send + Sync>;
+pub type HookVarSource = Box<dyn Fn(&FleetHost, bool) -> HookVars + Send + Sync>;
 
 /// The policy's variables for one host, from the lowest layer to the highest.
 #[derive(Default)]
-pub(crate) struct HookVars {
+pub struct HookVars {
     /// The layers below the facts and the inventory.
-    pub(crate) defaults: Vec<Arc<VarLayer>>,
+    pub defaults: Vec<Arc<VarLayer>>,
     /// The layers above them.
-    pub(crate) overrides: Vec<Arc<VarLayer>>,
+    pub overrides: Vec<Arc<VarLayer>>,
 }
 
 /// A step whose jobs have been planned.
 #[derive(Clone, Copy)]
-pub(crate) struct PlannedStep<'s> {
+pub struct PlannedStep<'s> {
     /// The task.
-    pub(crate) step: &'s TaskStep,
+    pub step: &'s TaskStep,
     /// The variables of its play.
-    pub(crate) vars: &'s PlayVars,
+    pub vars: &'s PlayVars,
     /// The hosts that run it.
-    pub(crate) hosts: &'s [usize],
+    pub hosts: &'s [usize],
     /// Whether the jobs have all items of its loop, so that they can be planned again.
-    pub(crate) is_whole: bool,
+    pub is_whole: bool,
 }
 
 /// The result of [`Hooks::review_jobs`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Review {
+pub enum Review {
     /// The runner is to execute the jobs.
     Approved,
     /// The policy has executed them at its own pace.
@@ -196,37 +196,37 @@ pub(crate) enum Review {
 
 /// The holder that a run enters in a lock.
 #[derive(Clone)]
-pub(crate) struct LockTerms {
+pub struct LockTerms {
     /// The ID, which all runs of a command share.
-    pub(crate) id: String,
+    pub id: String,
     /// The command.
-    pub(crate) purpose: String,
+    pub purpose: String,
     /// Whether the command renews the lock, and not the run.
-    pub(crate) is_renewed_elsewhere: bool,
+    pub is_renewed_elsewhere: bool,
 }
 
 /// The changes of a task on one host.
-pub(crate) struct TaskRequest<'s> {
+pub struct TaskRequest<'s> {
     /// The user to become.
-    pub(crate) user: Option<&'s str>,
+    pub user: Option<&'s str>,
     /// The task.
-    pub(crate) step: &'s TaskStep,
+    pub step: &'s TaskStep,
     /// The handlers that it notifies.
-    pub(crate) notify: &'s [String],
+    pub notify: &'s [String],
     /// The changes that record those notifications, and go first.
-    pub(crate) markers: Vec<Change>,
+    pub markers: Vec<Change>,
     /// Its own changes.
-    pub(crate) changes: Vec<Change>,
+    pub changes: Vec<Change>,
 }
 
 /// A read that a task repeats until its condition holds.
-pub(crate) struct AwaitedRead<'s> {
+pub struct AwaitedRead<'s> {
     /// The user to become.
-    pub(crate) user: Option<&'s str>,
+    pub user: Option<&'s str>,
     /// The read.
-    pub(crate) read: &'s Read,
+    pub read: &'s Read,
     /// The time that the wait may take.
-    pub(crate) limit: Duration,
+    pub limit: Duration,
     /// Whether it ends when the awaited service keeps crashing.
-    pub(crate) fails_on_crash: bool,
+    pub fails_on_crash: bool,
 }

@@ -123,7 +123,7 @@ impl<'a> Findings<'a> {
 }
 
 /// Reads the playbook `name` for a run with `options`.
-pub(super) fn read(
+pub fn read(
     library: &Library,
     distribution: Distribution,
     name: &str,

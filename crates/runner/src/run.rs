@@ -76,36 +76,36 @@ pub struct Job<'a> {
 }
 
 /// The state of a run in progress.
-pub(crate) struct Run<'a, H: Hooks<'a>> {
+pub struct Run<'a, H: Hooks<'a>> {
     /// What all hosts share while they are processed concurrently.
-    pub(crate) context: Rc<RunContext<'a>>,
+    pub context: Rc<RunContext<'a>>,
     /// All hosts of the inventory.
-    pub(crate) fleet: CowArc<Fleet>,
+    pub fleet: CowArc<Fleet>,
     pub(crate) inventory_changes: InventoryChanges,
     /// The hosts inside `--limit`, and all servers.
-    pub(crate) hosts: Vec<HostRun>,
+    pub hosts: Vec<HostRun>,
     /// What the hooks have observed.
-    pub(crate) cluster: CowArc<H::Cluster>,
+    pub cluster: CowArc<H::Cluster>,
     /// The other state of the hooks.
-    pub(crate) policy: H,
+    pub policy: H,
     /// The cache of host variables.
     pub(crate) hostvars_cache: RefCell<HostVarsCache>,
     /// The locks that the run holds.
-    pub(crate) lock: RunLock,
+    pub lock: RunLock,
     /// Names of the hosts inside `--limit`.
-    pub(crate) limit: BTreeSet<String>,
+    pub limit: BTreeSet<String>,
     /// The variables that describe the run, and override all others.
-    pub(crate) special_vars: Arc<VarLayer>,
+    pub special_vars: Arc<VarLayer>,
     /// The user's answers to prompts, keyed by the location of the play that asks.
     pub(crate) prompt_answers: BTreeMap<String, Arc<VarLayer>>,
     /// The number of servers.
-    pub(crate) server_count: usize,
+    pub server_count: usize,
     /// The names of the plays that have not started.
-    pub(crate) remaining_plays: Vec<String>,
+    pub remaining_plays: Vec<String>,
     /// The task of `--start-at-task`, until it is reached.
     pub(crate) start_at: Option<String>,
     /// Whether a task has changed a host, or would have in check mode.
-    pub(crate) changed: bool,
+    pub changed: bool,
 }
 
 /// Returns the Ansible variables that describe how the playbook was invoked.
@@ -145,7 +145,7 @@ fn engine(library: &Library) -> k3sup_rs_ansible::template::Engine {
 }
 
 /// The playbooks of a job, parsed and checked.
-pub(crate) struct Playbooks {
+pub struct Playbooks {
     name: String,
     /// The file of the first.
     file: LibraryFile,
@@ -157,7 +157,7 @@ pub(crate) struct Playbooks {
 
 impl Playbooks {
     /// Reads the playbooks of `job`, and gives its library the settings with which they are parsed.
-    pub(crate) fn read(job: &mut Job<'_>) -> Result<Self, Failure> {
+    pub fn read(job: &mut Job<'_>) -> Result<Self, Failure> {
         job.library = job.library.for_run(&job.fleet, &job.options.plays.config);
         let Job { library, fleet, options, .. } = &*job;
         let (file, mut playbook) =
@@ -171,7 +171,7 @@ impl Playbooks {
 
 impl<'a, H: Hooks<'a>> Run<'a, H> {
     /// Creates a run that has contacted no host.
-    pub(crate) fn new(
+    pub fn new(
         job: Job<'a>,
         policy: H,
         cluster: H::Cluster,
@@ -234,7 +234,7 @@ impl<'a, H: Hooks<'a>> Run<'a, H> {
     }
 
     /// Runs `playbooks`. Failed and unreachable hosts are not errors, and are listed in the summary.
-    pub(crate) async fn execute(mut self, playbooks: Playbooks) -> Result<RunSummary, Failure> {
+    pub async fn execute(mut self, playbooks: Playbooks) -> Result<RunSummary, Failure> {
         let started_at = Instant::now();
         let mut fact_cache = FactCache::open(&self.context.options.plays.config)?;
         self.announce(&playbooks.name, &playbooks.file);

@@ -73,7 +73,7 @@ impl Waiter {
     }
 
     /// Like [`Self::retry`], with a pause of at most `limit`.
-    pub(crate) async fn retry_within(
+    pub async fn retry_within(
         &mut self,
         context: &impl WaitContext,
         reason: &str,
@@ -99,22 +99,22 @@ impl Waiter {
 }
 
 /// The time before the first report, and the least time between two.
-pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+pub const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Reports the unmet condition of a wait whenever it changes.
-pub(crate) struct WaitProgress {
+pub struct WaitProgress {
     reported_at: Instant,
     reason: String,
 }
 
 impl WaitProgress {
     /// Starts a wait.
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         Self { reported_at: Instant::now(), reason: String::new() }
     }
 
     /// Notes that `host` is still awaited because of `reason`.
-    pub(crate) fn report(&mut self, context: &impl WaitContext, host: &str, reason: &str) {
+    pub fn report(&mut self, context: &impl WaitContext, host: &str, reason: &str) {
         if self.reported_at.elapsed() >= REPORT_INTERVAL && self.reason != reason {
             *self = Self { reason: reason.to_owned(), ..Self::start() };
             context.report_wait(host, reason);

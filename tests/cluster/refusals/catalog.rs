@@ -98,7 +98,7 @@ pub(super) const OUTAGES: &[Refusal] = &[
         by_hand: None,
     },
     Refusal {
-        source: "runner/src/phases/outages/decision.rs",
+        source: "safeguards/src/phases/outages/decision.rs",
         provoke: |lab| stop(lab, &["server2", "server3"]),
         command: "restart --limit agent1",
         message: "its service is not running",
@@ -106,7 +106,7 @@ pub(super) const OUTAGES: &[Refusal] = &[
         by_hand: None,
     },
     Refusal {
-        source: "runner/src/execution/rolling.rs",
+        source: "safeguards/src/phases/rolling.rs",
         provoke: |lab| stop(lab, &["server3"]),
         command: "restart --limit server1",
         message: "not safe",
@@ -122,7 +122,7 @@ pub(super) const OUTAGES: &[Refusal] = &[
         by_hand: None,
     },
     Refusal {
-        source: "runner/src/phases/outages/files.rs",
+        source: "safeguards/src/phases/outages/files.rs",
         provoke: |lab| fs::remove_file(lab.host_dir("agent1").join("etc/k3sup/token")).unwrap(),
         command: "restart --limit agent1",
         message: "would not start again",
@@ -133,7 +133,7 @@ pub(super) const OUTAGES: &[Refusal] = &[
 
 pub(super) const UNFINISHED: &[Refusal] = &[
     Refusal {
-        source: "runner/src/phases/servers.rs",
+        source: "safeguards/src/phases/servers.rs",
         provoke: interrupt_a_restore,
         command: "up",
         message: "restore",
@@ -179,7 +179,7 @@ pub(super) const UNFINISHED: &[Refusal] = &[
 
 pub(super) const MISTAKES: &[Refusal] = &[
     Refusal {
-        source: "runner/src/envelope/review.rs",
+        source: "safeguards/src/envelope/review.rs",
         provoke: |lab| {
             lab.add_vars("    tls_san: [api.example]\n");
             lab.up(&[]);
@@ -191,7 +191,7 @@ pub(super) const MISTAKES: &[Refusal] = &[
         by_hand: None,
     },
     Refusal {
-        source: "runner/src/token/survey.rs",
+        source: "safeguards/src/token/survey.rs",
         provoke: |lab| lab.add_vars("    token: mistaken\n"),
         command: "up",
         message: "is not the token that the servers have",

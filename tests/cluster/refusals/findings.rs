@@ -91,12 +91,12 @@ const FILES: &[(&str, Coverage)] = &[
         FollowedIn("a_snapshot_from_before_a_rotation_elsewhere_is_superseded"),
     ),
     ("ops/src/preflight/mod.rs", Repeats),
-    ("runner/src/envelope/identity/discrepancy.rs", NeedsDecision),
+    ("safeguards/src/envelope/identity/discrepancy.rs", NeedsDecision),
     (
-        "runner/src/envelope/unfinished.rs",
+        "safeguards/src/envelope/unfinished.rs",
         FollowedIn("ca_rotation_keeps_clients_working_and_retires_the_old_cas"),
     ),
-    ("runner/src/token/mod.rs", Faults(&["token-wrong", "inventory-wrong-token"])),
+    ("safeguards/src/token/mod.rs", Faults(&["token-wrong", "inventory-wrong-token"])),
 ];
 
 /// The ways to create a finding. Other crates than `cluster` have no constructor, and set each field.

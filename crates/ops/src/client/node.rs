@@ -18,7 +18,7 @@ use k3sup_rs_cluster::snapshots::{ServerSnapshotStatus, SnapshotView};
 use k3sup_rs_cluster::view::{CertificateView, ClusterView, DiskView};
 use k3sup_rs_core::observed::Observed;
 use k3sup_rs_node::node::identity;
-use k3sup_rs_runner::NodeLocation;
+use k3sup_rs_safeguards::NodeLocation;
 
 use super::system::file_read;
 use super::{ClientResult, ErrorCause, HostClient, NewSnapshot};

@@ -11,7 +11,7 @@ use k3sup_rs_cluster::protocol::{Change, Read};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::NodeLocation;
+use k3sup_rs_safeguards::NodeLocation;
 
 use crate::playbook_run::PlaybookOutcome;
 use crate::restore::execution::Execution;

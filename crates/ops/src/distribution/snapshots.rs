@@ -1,7 +1,7 @@
 //! The snapshot operations that differ between distributions.
 
 use k3sup_rs_cluster::protocol::Change;
-use k3sup_rs_runner::NodeLocation;
+use k3sup_rs_safeguards::NodeLocation;
 
 use crate::snapshot::SettingError;
 

@@ -10,8 +10,8 @@ use k3sup_rs_kube::conditions::check_conditions;
 use k3sup_rs_kube::maintenance::lasting_budgets;
 use k3sup_rs_kube::outages::survey_with_data;
 use k3sup_rs_kube::{Client, network_test};
-use k3sup_rs_runner::envelope::ConditionSettings;
 use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_safeguards::envelope::ConditionSettings;
 
 use crate::kubeconfig;
 

@@ -23,7 +23,7 @@ pub(crate) async fn observe(
     scope: HealthScope,
 ) -> Result<ClusterHealth, Failure> {
     let job = read_only_job(inventory, None, connector);
-    Box::pin(k3sup_rs_runner::health::observe(job, scope, &mut SilentSink)).await
+    Box::pin(k3sup_rs_safeguards::health::observe(job, scope, &mut SilentSink)).await
 }
 
 /// Drops the events, which only repeat that a host is unreachable.

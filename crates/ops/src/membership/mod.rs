@@ -16,8 +16,8 @@ use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::configured_address;
-use k3sup_rs_runner::drain_options;
 use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_safeguards::drain_options;
 pub use remove::{RemoveOutcome, remove};
 pub use replace::{ReplaceOutcome, ReplaceRequest, Replacement, replace};
 

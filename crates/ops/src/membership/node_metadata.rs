@@ -5,7 +5,7 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_kube::Client;
 use k3sup_rs_kube::node_metadata::{Successor, forget_successor, save_node_metadata};
-use k3sup_rs_runner::address::NodeLocation;
+use k3sup_rs_safeguards::address::NodeLocation;
 
 use super::LeavingNode;
 use crate::server::ServerSession;

@@ -25,7 +25,8 @@ use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_runner::event::{Event, EventSink};
 use k3sup_rs_runner::history::RunStatus;
 use k3sup_rs_runner::reach::{InventoryConnector, fleet};
-use k3sup_rs_runner::{Job, Library, Options, SurveyPurpose, examine};
+use k3sup_rs_runner::{Job, Library, Options};
+use k3sup_rs_safeguards::{SurveyPurpose, examine};
 use k3sup_rs_ssh::Progress;
 
 use crate::secrets_encrypt::stored;
@@ -198,7 +199,7 @@ pub(crate) fn read_only_job<'a>(
     let (id, stamp) = journal::new_run_id();
     Job {
         playbook: "",
-        library: Library::built_in(&k3sup_rs_runner::BUILT_INS),
+        library: Library::built_in(&k3sup_rs_safeguards::BUILT_INS),
         fleet: fleet(inventory, token),
         options: Options { check: true, limit: limit.map(str::to_owned), ..Options::default() },
         connector,

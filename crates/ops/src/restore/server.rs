@@ -13,8 +13,8 @@ use k3sup_rs_cluster::view::{ClusterView, DiskView};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::pki::Token;
-use k3sup_rs_runner::NodeLocation;
 use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_safeguards::NodeLocation;
 
 use super::job::RestoreJob;
 use crate::Context;

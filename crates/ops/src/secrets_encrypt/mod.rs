@@ -4,7 +4,7 @@ pub(crate) mod stored;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::SurveyPurpose;
+use k3sup_rs_safeguards::SurveyPurpose;
 use serde::{Deserialize, Serialize};
 
 use crate::operation::{OperationRequest, OperationSpec};

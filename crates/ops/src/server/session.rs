@@ -5,8 +5,8 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_runner::address::NodeLocation;
 use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_safeguards::address::NodeLocation;
 
 use crate::client::{ClientResult, HostClient};
 

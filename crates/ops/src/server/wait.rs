@@ -9,7 +9,7 @@ use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_runner::waiter::Waiter;
-use k3sup_rs_runner::{Requirement, require_nodes};
+use k3sup_rs_safeguards::{Requirement, require_nodes};
 
 use super::{ActiveServer, ServerSession};
 use crate::context::Context;

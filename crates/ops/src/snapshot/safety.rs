@@ -4,7 +4,7 @@ use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::snapshots::{CHANGE_SAFETY_BASE, CHANGE_SAFETY_RETENTION, SnapshotView};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::envelope::{Envelope, SafetySnapshot};
+use k3sup_rs_safeguards::envelope::{Envelope, SafetySnapshot};
 
 use super::remove::{expired, remove_one};
 use super::save::save_and_verify;

@@ -11,8 +11,8 @@ use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_node::node::snapshots::s3::Bucket;
-use k3sup_rs_runner::address::NodeLocation;
 use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_safeguards::address::NodeLocation;
 
 use super::SnapshotSettings;
 use super::error::SnapshotError;

@@ -13,7 +13,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::{Token, files, token};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::http::basic;
-use k3sup_rs_runner::token::{TokenState, TokenSurvey};
+use k3sup_rs_safeguards::token::{TokenState, TokenSurvey};
 pub(crate) use policy::{LocalTokens, RunToken};
 pub(crate) use store::TokenStore;
 
@@ -251,7 +251,7 @@ pub(crate) async fn survey(
     let known = LocalTokens::new(inventory, true)?.passwords()?;
     let connector = context.connector(inventory)?;
     let job = read_only_job(inventory, None, &connector);
-    k3sup_rs_runner::token::survey(job, &known, &mut Discard).await
+    k3sup_rs_safeguards::token::survey(job, &known, &mut Discard).await
 }
 
 /// Like [`survey`], and updates the control node's copy of the token.

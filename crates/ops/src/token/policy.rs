@@ -8,7 +8,7 @@ use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_runner::token::{TokenPolicy, TokenState, TokenSurvey};
+use k3sup_rs_safeguards::token::{TokenPolicy, TokenState, TokenSurvey};
 
 use super::{TokenStore, generate, parse, repair_remedy, unfinished_rotation};
 use crate::distribution;

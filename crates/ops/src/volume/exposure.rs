@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_distribution::settings::{configured_address, eval_host_var};
-use k3sup_rs_runner::volumes::writes_file;
+use k3sup_rs_safeguards::volumes::writes_file;
 use k3sup_rs_volumes::{Server, Storage};
 use serde_json::Value as Json;
 

@@ -9,7 +9,7 @@ use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::risk::{Harm, Risk};
 use k3sup_rs_distribution::settings::eval_host_var;
-use k3sup_rs_runner::volumes::restores_files;
+use k3sup_rs_safeguards::volumes::restores_files;
 use k3sup_rs_volumes::{
     Backup, BackupChoice, Comparison, NodeState, Request, Restoration, RestoreResult, Volume,
 };

@@ -10,7 +10,7 @@ use k3sup_rs_cluster::protocol::FileContent;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
-use k3sup_rs_runner::{NodeLocation, volumes};
+use k3sup_rs_safeguards::{NodeLocation, volumes};
 use k3sup_rs_volumes::{Backup, Config, Request, Settings};
 use serde::de::DeserializeOwned;
 use serde_json::json;

@@ -7,7 +7,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
-use k3sup_rs_runner::volumes::{restores_files, skipped_claims};
+use k3sup_rs_safeguards::volumes::{restores_files, skipped_claims};
 use k3sup_rs_volumes::{Backup, BackupChoice, NodeState, Request, Storage, Volume};
 use serde::Serialize;
 

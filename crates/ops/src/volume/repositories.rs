@@ -8,7 +8,8 @@ use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::volumes::{self, files_for_restic};
+use k3sup_rs_safeguards::volumes;
+use k3sup_rs_safeguards::volumes::files_for_restic;
 use k3sup_rs_volumes::{Backup, RepositoryReader, Request};
 
 use super::forecast::Repository;

@@ -5,7 +5,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::volumes::{restores_files, skipped_claims, unknown_skipped_claims};
+use k3sup_rs_safeguards::volumes::{restores_files, skipped_claims, unknown_skipped_claims};
 use k3sup_rs_volumes::{BackupChoice, Request, Restoration, RestoreOptions, RestoreResult};
 
 use super::node::{self, NodeSession};

@@ -16,15 +16,15 @@ use crate::context::RunContext;
 
 /// One iteration of a loop. A task without a loop has a single iteration that sets no variables.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LoopIteration {
+pub struct LoopIteration {
     /// The variables of this iteration.
-    pub(crate) vars: VarLayer,
+    pub vars: VarLayer,
     /// The fields that this iteration adds to its result.
     pub(crate) result_fields: Map<String, Json>,
     /// The item as it is displayed if there is no label.
     pub(crate) display_text: String,
     /// Whether the item contains a secret.
-    pub(crate) is_secret: bool,
+    pub is_secret: bool,
     /// The time to wait before this iteration.
     pause: Duration,
 }
@@ -148,7 +148,7 @@ impl LoopControl {
 }
 
 /// Returns the iterations of `step`.
-pub(crate) fn loop_iterations(
+pub fn loop_iterations(
     context: &RunContext<'_>,
     step: &TaskStep,
     vars: &Vars,

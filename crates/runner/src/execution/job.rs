@@ -28,16 +28,17 @@ use crate::run::Run;
 use crate::variables::vars::VarScope;
 
 /// A task for one host, or the subset of its items that run on the same host as the same user.
-pub(crate) struct Job {
+pub struct Job {
     /// The index of the host that the task belongs to.
-    pub(crate) owner: usize,
+    pub owner: usize,
     /// The index of the host that the job runs on.
-    pub(crate) target: usize,
+    pub target: usize,
     /// The user that the job runs as.
-    pub(crate) user: Option<String>,
+    pub user: Option<String>,
     /// The connection variables of the target, if the playbook may set them.
     login: Option<VarLayer>,
-    pub(crate) items: Vec<JobItem>,
+    /// The items, in the order of the loop.
+    pub items: Vec<JobItem>,
     /// The error, if the target was lost while the job ran.
     pub(crate) connection_error: Option<RemoteError>,
     /// Whether the connection was lost and restored after the planned changes were sent.
@@ -59,7 +60,7 @@ impl Job {
     }
 
     /// Returns the changes planned so far.
-    pub(crate) fn changes(&self) -> impl Iterator<Item = &Change> {
+    pub fn changes(&self) -> impl Iterator<Item = &Change> {
         self.items.iter().flat_map(JobItem::changes)
     }
 
@@ -121,24 +122,25 @@ impl Job {
 }
 
 /// One item of a task. A task without a loop has exactly one.
-pub(crate) struct JobItem {
+pub struct JobItem {
     /// The item's position in the loop.
-    pub(crate) index: usize,
+    pub index: usize,
     /// The index of the host that the item runs on.
-    pub(crate) target: usize,
+    pub target: usize,
     pub(crate) label: Option<String>,
     pub(crate) vars: Vars,
     pub(crate) iteration: LoopIteration,
     pub(crate) task_keywords: EvaluatedKeywords,
     /// Whether an argument contains a secret, which the result may repeat.
     pub(crate) has_secret: bool,
-    pub(crate) stage: ItemStage,
+    /// How far the item has got.
+    pub stage: ItemStage,
     pub(crate) conditions: ItemConditions,
 }
 
 impl JobItem {
     /// Returns [`Self::changes`], preceded by their conditions.
-    pub(crate) fn request(&self) -> Vec<Change> {
+    pub fn request(&self) -> Vec<Change> {
         self.conditions.request(self.changes())
     }
 
@@ -150,7 +152,7 @@ impl JobItem {
     }
 
     /// Returns the planned changes that are to be sent, which excludes those of check mode.
-    pub(crate) fn changes(&self) -> &[Change] {
+    pub fn changes(&self) -> &[Change] {
         match &self.stage {
             ItemStage::Planned(input, planned) if !input.check => &planned.plan.changes,
             _ => &[],
@@ -159,7 +161,7 @@ impl JobItem {
 }
 
 /// The processing stage of an item.
-pub(crate) enum ItemStage {
+pub enum ItemStage {
     /// The arguments have been rendered.
     Ready(Box<ModuleInput>),
     /// The item has been planned.
@@ -170,7 +172,7 @@ pub(crate) enum ItemStage {
 
 impl ItemStage {
     /// Returns the module's input, unless the item has finished.
-    pub(crate) fn input(&self) -> Option<&ModuleInput> {
+    pub fn input(&self) -> Option<&ModuleInput> {
         match self {
             Self::Ready(input) | Self::Planned(input, _) => Some(input),
             Self::Ended(_) => None,
@@ -180,34 +182,42 @@ impl ItemStage {
 
 /// The outcome of an item.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ItemOutcome {
-    pub(crate) status: Status,
-    pub(crate) result: Map<String, Json>,
-    pub(crate) message: Option<String>,
-    pub(crate) hint: Option<String>,
-    pub(crate) reasons: Vec<String>,
-    pub(crate) diff: Option<String>,
+pub struct ItemOutcome {
+    /// The status.
+    pub status: Status,
+    /// The fields that `register` stores.
+    pub result: Map<String, Json>,
+    /// The text for the user.
+    pub message: Option<String>,
+    /// A suggested fix for a failure.
+    pub hint: Option<String>,
+    /// The differences that caused a change.
+    pub reasons: Vec<String>,
+    /// A unified diff.
+    pub diff: Option<String>,
     /// The variables to set on the host.
-    pub(crate) facts: BTreeMap<String, Var>,
+    pub facts: BTreeMap<String, Var>,
     /// Whether these variables also become facts (`cacheable`).
-    pub(crate) is_cacheable: bool,
+    pub is_cacheable: bool,
     /// The `ssh` arguments that `add_host` sets, with their trust.
-    pub(crate) ssh_arguments: BTreeMap<String, Var>,
+    pub ssh_arguments: BTreeMap<String, Var>,
     /// Whether, in check mode, the result would be known only after applying the change.
-    pub(crate) unknown: bool,
+    pub unknown: bool,
     /// Whether the task was aborted, for example by a template error or its `timeout`. As in
     /// Ansible, `failed_when` and `until` do not apply then.
-    pub(crate) is_final: bool,
+    pub is_final: bool,
     /// Whether the result is what the task shows to the user, as for `debug`.
-    pub(crate) is_displayed: bool,
+    pub is_displayed: bool,
 }
 
 impl ItemOutcome {
-    pub(crate) fn new(status: Status, message: impl Into<String>) -> Self {
+    /// Creates an outcome with a message.
+    pub fn new(status: Status, message: impl Into<String>) -> Self {
         Self { status, message: Some(message.into()), ..Self::default() }
     }
 
-    pub(crate) fn failed(message: impl Into<String>) -> Self {
+    /// Creates a failure.
+    pub fn failed(message: impl Into<String>) -> Self {
         Self::new(Status::Failed, message)
     }
 
@@ -245,7 +255,7 @@ impl ItemOutcome {
     }
 
     /// Returns whether something was changed, even if the item failed afterwards.
-    pub(crate) fn changed(&self) -> bool {
+    pub fn changed(&self) -> bool {
         self.status == Status::Changed || self.result.get("changed") == Some(&Json::Bool(true))
     }
 

@@ -116,7 +116,8 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
         selected
     }
 
-    pub(crate) fn update_hosts(&mut self, host_indices: &[usize], change: impl Fn(&mut HostRun)) {
+    /// Applies `change` to the hosts at `host_indices`.
+    pub fn update_hosts(&mut self, host_indices: &[usize], change: impl Fn(&mut HostRun)) {
         for host_index in host_indices {
             self.hosts.get_mut(*host_index).into_iter().for_each(&change);
         }

@@ -39,7 +39,7 @@ fn marker_file_name(host: &HostRun, name: &str) -> String {
 /// Returns the changes that create missing markers for the handlers `names`, or all of them if
 /// `recreate` is set because their state is unknown. The changes are meant for the request of
 /// `user`. Markers that belong to another user are created immediately instead.
-pub(crate) async fn mark_pending(
+pub async fn mark_pending(
     context: &RunContext<'_>,
     host: &mut HostRun,
     user: Option<&str>,
@@ -124,7 +124,7 @@ pub(crate) fn restore_pending<'a>(
 }
 
 /// Removes the markers after the handlers have run.
-pub(crate) async fn clear_markers(
+pub async fn clear_markers(
     context: &RunContext<'_>,
     host: &mut HostRun,
 ) -> Result<(), RemoteError> {

@@ -36,18 +36,20 @@ pub(crate) enum PlayEnd {
 }
 
 /// The state of a play in progress.
-pub(crate) struct PlayState<'a> {
-    pub(crate) play: &'a Play,
-    pub(crate) vars: PlayVars,
+pub struct PlayState<'a> {
+    /// The play.
+    pub play: &'a Play,
+    /// Its variables.
+    pub vars: PlayVars,
     /// The play's handlers, followed by those added by includes.
-    pub(crate) handlers: PlayProgram,
+    pub handlers: PlayProgram,
     /// The notifications that have been matched against the handlers.
     pub(crate) checked_notifications: BTreeSet<String>,
     /// Whether handlers also run on failed hosts.
     pub(crate) force_handlers: bool,
     max_fail_percentage: f64,
     /// The hosts of the current wave.
-    pub(crate) batch: Vec<usize>,
+    pub batch: Vec<usize>,
     /// Whether the hosts of the wave proceed without waiting for each other.
     pub(super) is_free: bool,
     /// The hosts that match the play, but failed or were lost before it.
@@ -227,14 +229,14 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
     }
 
     /// Shows `warning` unless the play has already done so.
-    pub(crate) fn warn_once(&self, play_state: &mut PlayState<'_>, warning: String) {
+    pub fn warn_once(&self, play_state: &mut PlayState<'_>, warning: String) {
         if play_state.warnings.insert(warning.clone()) {
             self.context.warn(warning);
         }
     }
 
     /// Executes `program`, which grows as its tasks include others.
-    pub(crate) fn run_steps<'s>(
+    pub fn run_steps<'s>(
         &'s mut self,
         play_state: &'s mut PlayState<'_>,
         program: &'s mut PlayProgram,
@@ -370,7 +372,7 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
     }
 
     /// Returns the sources of the variables that tasks with the play's `vars` see now.
-    pub(crate) fn scope<'v>(&self, vars: &'v PlayVars) -> VarScope<'v> {
+    pub fn scope<'v>(&self, vars: &'v PlayVars) -> VarScope<'v> {
         let mut cache = self.hostvars_cache.borrow_mut();
         let own_vars = || H::host_vars(self);
         let (hosts, others) = cache.current(&self.fleet, &self.hosts, &self.cluster, &own_vars);

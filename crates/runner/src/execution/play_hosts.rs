@@ -14,7 +14,7 @@ use crate::run::Run;
 impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Returns the indices of the hosts in `names` that are still in the run. For a user-defined
     /// playbook they are in pattern order, as in Ansible.
-    pub(crate) fn active_hosts(&self, names: &[String]) -> Vec<usize> {
+    pub fn active_hosts(&self, names: &[String]) -> Vec<usize> {
         let active = self.hosts.iter().enumerate().filter(|(_, host)| !host.is_out);
         let active: HashMap<&str, usize> =
             active.map(|(host_index, host)| (host.name(), host_index)).collect();
@@ -53,12 +53,14 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
         }
     }
 
-    pub(crate) fn host_names(&self, host_indices: &[usize]) -> Vec<String> {
+    /// Returns the names of the hosts at `host_indices`.
+    pub fn host_names(&self, host_indices: &[usize]) -> Vec<String> {
         let hosts = host_indices.iter().filter_map(|host_index| self.hosts.get(*host_index));
         hosts.map(|host| host.name().to_owned()).collect()
     }
 
-    pub(crate) fn is_out(&self, host_index: usize) -> bool {
+    /// Returns whether the host has failed or was lost.
+    pub fn is_out(&self, host_index: usize) -> bool {
         self.hosts.get(host_index).is_none_or(|host| host.is_out || host.flow.is_dead())
     }
 

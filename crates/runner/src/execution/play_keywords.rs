@@ -13,9 +13,10 @@ use crate::run::Run;
 use crate::variables::vars::PlayVars;
 
 /// The keywords of a play with their templates evaluated and the configuration applied.
-pub(crate) struct ResolvedKeywords {
+pub struct ResolvedKeywords {
     pub(crate) name: String,
-    pub(crate) order: HostOrder,
+    /// The order of the hosts.
+    pub order: HostOrder,
     /// Whether hosts proceed without waiting for each other.
     pub(crate) is_free: bool,
     /// Whether handlers also run on failed hosts.
@@ -23,7 +24,7 @@ pub(crate) struct ResolvedKeywords {
     pub(crate) gather_facts: bool,
     pub(crate) max_fail_percentage: f64,
     /// The batch sizes. `None` stands for all remaining hosts.
-    pub(crate) serial: Vec<Option<WaveSize>>,
+    pub serial: Vec<Option<WaveSize>>,
 }
 
 /// A keyword or host pattern that cannot be evaluated.

@@ -60,7 +60,7 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
 
     /// Returns the names of the hosts of `play`, restricted by `--limit`. There are none yet if its
     /// pattern depends on what earlier plays do.
-    pub(crate) fn hosts_of(&self, play: &Play) -> Result<Vec<String>, Failure> {
+    pub fn hosts_of(&self, play: &Play) -> Result<Vec<String>, Failure> {
         let is_templated = play.hosts.text.contains('{');
         let vars = if is_templated { self.play_vars(play, &[])? } else { PlayVars::default() };
         match self.host_pattern(play, &vars) {
@@ -127,11 +127,7 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
     }
 
     /// Builds a play's variables for the hosts at `host_indices`.
-    pub(crate) fn play_vars(
-        &self,
-        play: &Play,
-        host_indices: &[usize],
-    ) -> Result<PlayVars, Failure> {
+    pub fn play_vars(&self, play: &Play, host_indices: &[usize]) -> Result<PlayVars, Failure> {
         let mut vars = PlayVars::new(layer(&play.vars), self.prompted_vars(play));
         if !self.context.conventions.is_self_contained {
             let directory = std::path::absolute(&play.place.directory).unwrap_or_default();
@@ -146,7 +142,7 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
     }
 
     /// Sets each host's initial connection settings from the first play that targets it.
-    pub(crate) fn set_initial_logins(&mut self, playbook: &Playbook) {
+    pub fn set_initial_logins(&mut self, playbook: &Playbook) {
         if self.context.conventions.has_fixed_hosts {
             return;
         }

@@ -9,7 +9,7 @@ use crate::run::Run;
 
 impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Returns whether `--tags` and `--skip-tags` select this task.
-    pub(crate) fn is_tagged(&self, step: &TaskStep) -> bool {
+    pub fn is_tagged(&self, step: &TaskStep) -> bool {
         self.context.options.selects_tags(&step.inherited.tags)
     }
 

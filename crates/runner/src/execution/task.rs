@@ -120,7 +120,7 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
     }
 
     /// Returns the hosts of `wave` that reach `step`.
-    pub(crate) fn hosts_reaching(&self, wave: &[usize], step: &TaskStep) -> Vec<usize> {
+    pub fn hosts_reaching(&self, wave: &[usize], step: &TaskStep) -> Vec<usize> {
         let reaches_step = |host_index: &usize| {
             self.hosts
                 .get(*host_index)
@@ -161,12 +161,7 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
     }
 
     /// Returns the display name of `step`.
-    pub(crate) fn display_name(
-        &self,
-        step: &TaskStep,
-        vars: &PlayVars,
-        host_indices: &[usize],
-    ) -> String {
+    pub fn display_name(&self, step: &TaskStep, vars: &PlayVars, host_indices: &[usize]) -> String {
         let name = &step.task.name;
         let host = host_indices.first().and_then(|host_index| self.hosts.get(*host_index));
         let rendered = host.filter(|_| name.contains("{{")).and_then(|host| {
@@ -179,12 +174,8 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
         }
     }
 
-    pub(crate) fn prepare(
-        &self,
-        step: &TaskStep,
-        vars: &PlayVars,
-        host_indices: &[usize],
-    ) -> Vec<Job> {
+    /// Returns the jobs of `step` on the hosts at `host_indices`, before anything is planned.
+    pub fn prepare(&self, step: &TaskStep, vars: &PlayVars, host_indices: &[usize]) -> Vec<Job> {
         let scope = self.scope(vars);
         let task_context = self.task_context(&scope);
         host_indices.iter().flat_map(|host_index| task_context.prepare(*host_index, step)).collect()
@@ -192,12 +183,7 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
 
     /// Executes the planned jobs. If a host's items run on several targets, each job waits for the
     /// previous one.
-    pub(crate) async fn execute_jobs(
-        &mut self,
-        jobs: &mut Vec<Job>,
-        step: &TaskStep,
-        throttle: u32,
-    ) {
+    pub async fn execute_jobs(&mut self, jobs: &mut Vec<Job>, step: &TaskStep, throttle: u32) {
         let mut rest = std::mem::take(jobs);
         while !rest.is_empty() {
             let mut owners = BTreeSet::new();
@@ -258,7 +244,7 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
     }
 
     /// Returns the jobs of `step`, planned as far as possible.
-    pub(crate) async fn plan_jobs(
+    pub async fn plan_jobs(
         &mut self,
         step: &TaskStep,
         vars: &PlayVars,

@@ -34,7 +34,7 @@ struct FinishedItem {
 impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Records the outcome of the `jobs` of the host at index `owner`, for all `hosts` on whose
     /// behalf it ran.
-    pub(crate) fn record_task_result(
+    pub fn record_task_result(
         &mut self,
         program: &PlayProgram,
         step: &TaskStep,
@@ -230,7 +230,7 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Stops the other hosts of `wave` (the current `serial` batch) after `step` if any error is
     /// fatal or too many hosts have failed. An enclosing `rescue` then handles those hosts too;
     /// `FailureOutcome::Nobody` means that there is none.
-    pub(crate) fn stop_other_hosts(
+    pub fn stop_other_hosts(
         &mut self,
         play_state: &PlayState<'_>,
         program: &PlayProgram,
@@ -269,7 +269,8 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
         }
     }
 
-    pub(crate) fn update_recap(
+    /// Counts a task in the recap of the host at index `owner`.
+    pub fn update_recap(
         &mut self,
         owner: usize,
         overall_status: Status,

@@ -156,7 +156,7 @@ async fn observe(
 }
 
 /// Sleeps for `duration`, returning early if the run is interrupted.
-pub(crate) async fn pause(context: &impl WaitContext, duration: Duration) {
+pub async fn pause(context: &impl WaitContext, duration: Duration) {
     let started_at = Instant::now();
     while !context.should_stop() && started_at.elapsed() < duration {
         tokio::time::sleep(

@@ -43,7 +43,7 @@ pub struct Library {
     /// Additional locations of roles and collections, besides the playbook's own.
     pub(crate) shared: Arc<SharedSearchPaths>,
     /// The local files to copy to hosts.
-    pub(crate) files: LocalFiles,
+    pub files: LocalFiles,
     /// The external (Python) modules.
     python: Python,
     parse_settings: ParseSettings,
@@ -62,16 +62,16 @@ pub struct SharedSearchPaths {
 
 /// A directory whose files override built-in ones.
 #[derive(Clone, Debug)]
-pub(crate) struct OverrideDirectory {
+pub struct OverrideDirectory {
     path: PathBuf,
     /// Whether the user specified the directory, in which case its top-level files count too. In
     /// the implicit working directory, only `playbooks`, `templates` and `files` are searched.
-    pub(crate) is_explicit: bool,
+    pub is_explicit: bool,
 }
 
 impl OverrideDirectory {
     /// Returns the candidate paths for the file `name` of this `kind`.
-    pub(crate) fn candidates(&self, kind: &str, name: &str) -> Vec<PathBuf> {
+    pub fn candidates(&self, kind: &str, name: &str) -> Vec<PathBuf> {
         let (top_level, in_subdirectory) = (self.path.join(name), self.path.join(kind).join(name));
         match (self.is_explicit, kind) {
             (true, "playbooks") => vec![top_level, in_subdirectory],
@@ -208,17 +208,17 @@ impl Library {
     }
 
     /// Returns the directory whose files override built-in ones, if there is one.
-    pub(crate) fn override_directory(&self) -> Option<&OverrideDirectory> {
+    pub fn override_directory(&self) -> Option<&OverrideDirectory> {
         self.directories.first().filter(|_| self.conventions.is_self_contained)
     }
 
     /// Returns whether the user has replaced the built-in playbook file `name`.
-    pub(crate) fn is_overridden(&self, name: &str) -> bool {
+    pub fn is_overridden(&self, name: &str) -> bool {
         !self.playbook(name).is_ok_and(|file| !file.replaces)
     }
 
     /// Returns the name and the origin of each built-in file that a different one overrides.
-    pub(crate) fn overrides(&self) -> Vec<(&'static str, String)> {
+    pub fn overrides(&self) -> Vec<(&'static str, String)> {
         if !self.conventions.is_self_contained {
             return Vec::new();
         }
@@ -318,7 +318,7 @@ impl Library {
 
     /// Starts hashing the large ones among `files` in the background, while connections to hosts
     /// are being opened.
-    pub(crate) fn read_ahead(&self, files: Vec<(String, Arc<TaskLocation>)>) {
+    pub fn read_ahead(&self, files: Vec<(String, Arc<TaskLocation>)>) {
         let library = self.clone();
         // Errors are reported when a task requests the file.
         std::thread::spawn(move || {

@@ -54,13 +54,13 @@ pub(crate) fn sha1(file: &LocalFile) -> io::Result<String> {
 
 /// Reads local files. Each large file is hashed once per run.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LocalFiles {
+pub struct LocalFiles {
     large_files: Arc<Mutex<BTreeMap<PathBuf, HashSlot>>>,
 }
 
 impl LocalFiles {
     /// Starts to hash `paths` in the background. The task that needs a file reports any error.
-    pub(crate) fn read_ahead(&self, paths: BTreeSet<PathBuf>) {
+    pub fn read_ahead(&self, paths: BTreeSet<PathBuf>) {
         if paths.is_empty() {
             return;
         }
@@ -73,7 +73,7 @@ impl LocalFiles {
     }
 
     /// Reads a small file completely. For a large file, returns only what is needed to upload it.
-    pub(crate) fn read(&self, path: &Path) -> io::Result<LocalContent> {
+    pub fn read(&self, path: &Path) -> io::Result<LocalContent> {
         let size = fs::File::open(path)?.metadata()?.len();
         if size <= IN_MEMORY_BYTES_MAX {
             return fs::read(path).map(LocalContent::Short);

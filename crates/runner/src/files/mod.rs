@@ -3,9 +3,9 @@
 pub(crate) mod ansible_core;
 pub(crate) mod fetch_file;
 mod kubernetes_core;
-pub(crate) mod library;
-pub(crate) mod local_files;
+pub mod library;
+pub mod local_files;
 pub(crate) mod module_content;
 pub(crate) mod python;
-pub(crate) mod source_files;
+pub mod source_files;
 pub(crate) mod tree;

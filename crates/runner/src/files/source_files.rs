@@ -84,7 +84,7 @@ pub(crate) fn playbook_directory(location: &TaskLocation) -> Option<String> {
 
 /// Reads the text of `path`, or returns `None` if it is not a file. A link that leads out of `root`
 /// is rejected.
-pub(crate) fn read(path: &Path, root: Option<&Path>) -> Result<Option<String>, String> {
+pub fn read(path: &Path, root: Option<&Path>) -> Result<Option<String>, String> {
     if !path.is_file() {
         return Ok(None);
     }

@@ -29,17 +29,18 @@ use crate::variables::host_facts::GatheredFacts;
 const LOCK_SESSION: &str = "";
 
 /// The state of a host during a run.
-pub(crate) struct HostRun {
-    pub(crate) fleet: FleetHost,
+pub struct HostRun {
+    /// The inventory's entry.
+    pub fleet: FleetHost,
     /// The distribution to provision on the host.
-    pub(crate) distribution: Distribution,
+    pub distribution: Distribution,
     sessions: BTreeMap<Option<String>, Box<dyn Session>>,
     /// The request with which each session acquired the operation lock.
     locks: BTreeMap<Option<String>, Change>,
     /// The number of times that a connection was lost.
     disconnects: u32,
     /// The observed state of the host.
-    pub(crate) host_state: HostState,
+    pub host_state: HostState,
     /// The reads whose results are stale. The next request repeats them.
     stale: BTreeSet<StaleRead>,
     /// Whether the current task may have had effects on any host, apart from its `changes`.
@@ -47,44 +48,46 @@ pub(crate) struct HostRun {
     /// The variables from `include_vars`.
     pub(crate) included_vars: Arc<VarLayer>,
     /// The variables from `register` and `set_fact`.
-    pub(crate) registered_vars: Arc<VarLayer>,
-    pub(crate) flow: HostFlow,
+    pub registered_vars: Arc<VarLayer>,
+    /// The host's way through the blocks of the play.
+    pub flow: HostFlow,
     /// Whether the host has failed or was lost, and no longer takes part.
-    pub(crate) is_out: bool,
+    pub is_out: bool,
     /// The reason that the host was lost.
-    pub(crate) lost_reason: Option<String>,
+    pub lost_reason: Option<String>,
     /// A suggested fix for the loss.
-    pub(crate) lost_hint: Option<String>,
+    pub lost_hint: Option<String>,
     /// Whether the current step failed on this host.
-    pub(crate) failed_current_step: bool,
+    pub failed_current_step: bool,
     /// Whether the host was stopped because other hosts failed.
-    pub(crate) stopped: bool,
+    pub stopped: bool,
     /// Whether `meta: end_host` or `end_play` ended this play for the host.
-    pub(crate) ended_play: bool,
+    pub ended_play: bool,
     /// Whether the host is only observed, because it is a server outside `--limit` or that no play
     /// has targeted.
-    pub(crate) observe_only: bool,
+    pub observe_only: bool,
     /// Whether one of the host's plays has `become: true`, in which case it is also observed as
     /// root.
-    pub(crate) becomes: bool,
+    pub becomes: bool,
     /// Whether any task becomes root on this host.
     pub(crate) has_root: bool,
     /// Whether the host is contacted, and may fail, only once a user's playbook needs it. For a
     /// server, this ends when it is observed.
-    pub(crate) connects_lazily: bool,
+    pub connects_lazily: bool,
     /// The error from trying to reach the host at the start of the run. It is reported once a task
     /// needs the host.
-    pub(crate) connect_error: Option<RemoteError>,
+    pub connect_error: Option<RemoteError>,
     /// The user as whom `host_state` was read. Another user may see different things.
     observed_as: Option<String>,
     /// The login and user of the session that holds the run's lock and markers, once tasks use a
     /// different login.
     lock_login: Option<(FleetHost, Option<String>)>,
-    pub(crate) run_files: HostRunFiles,
+    /// The lock and the markers on the host.
+    pub run_files: HostRunFiles,
     /// What the hooks keep about the host.
-    pub(crate) extensions: http::Extensions,
+    pub extensions: http::Extensions,
     /// The name and the message of the last task that has failed.
-    pub(crate) last_failure: Option<(String, String)>,
+    pub last_failure: Option<(String, String)>,
     /// The most recently gathered facts.
     pub(crate) gathered: GatheredFacts,
     /// The handler names that tasks have notified in this play.
@@ -92,7 +95,7 @@ pub(crate) struct HostRun {
     /// The indices of the handlers that are due to run.
     pub(crate) due_handlers: BTreeSet<usize>,
     /// The current play, if other plays may have handlers with the same names.
-    pub(crate) play: Option<String>,
+    pub play: Option<String>,
     /// Whether the host is the implicit control node, which is not in the inventory.
     pub(crate) implicit: bool,
     /// All facts as variables, once the host has been observed.
@@ -103,9 +106,9 @@ pub(crate) struct HostRun {
     /// not the play's.
     pub(crate) module_facts: Arc<VarLayer>,
     /// The names of pending handlers, whose markers are on the host.
-    pub(crate) pending_handlers: BTreeSet<String>,
+    pub pending_handlers: BTreeSet<String>,
     /// The changes made since other hosts on the same machine were last notified.
-    pub(crate) changes: Vec<Change>,
+    pub changes: Vec<Change>,
     /// The changes that would have been made, in check mode.
     pub(crate) predicted: Vec<Change>,
     /// The results of background jobs that finished at once, by their IDs.
@@ -114,7 +117,8 @@ pub(crate) struct HostRun {
     pub(crate) jobs_ahead: VecDeque<(Arc<TaskStep>, Job)>,
     /// The warnings that have been shown.
     warnings: BTreeSet<String>,
-    pub(crate) recap: HostRecap,
+    /// The counts of its tasks.
+    pub recap: HostRecap,
 }
 
 /// A stale read with a sort key, which makes requests deterministic.
@@ -189,28 +193,30 @@ impl HostRun {
         Self { implicit: true, connects_lazily: true, ..Self::new(fleet, distribution, false) }
     }
 
-    pub(crate) fn name(&self) -> &str {
+    /// Returns the name in the inventory.
+    pub fn name(&self) -> &str {
         &self.fleet.name
     }
 
-    pub(crate) fn is_server(&self) -> bool {
+    /// Returns whether the host is in the group `servers`.
+    pub fn is_server(&self) -> bool {
         self.fleet.role == Some(Role::Server)
     }
 
     /// Shows `warning`, unless it has been shown for this host.
-    pub(crate) fn warn_once(&mut self, context: &RunContext<'_>, warning: &str) {
+    pub fn warn_once(&mut self, context: &RunContext<'_>, warning: &str) {
         if self.warnings.insert(warning.to_owned()) {
             context.warn(format!("{}: {warning}", self.name()));
         }
     }
 
     /// Returns whether any session is open.
-    pub(crate) fn is_connected(&self) -> bool {
+    pub fn is_connected(&self) -> bool {
         !self.sessions.is_empty()
     }
 
     /// Returns the host's facts, if they have been read.
-    pub(crate) fn facts(&self) -> Option<&Facts> {
+    pub fn facts(&self) -> Option<&Facts> {
         match self.host_state.peek(&Read::Facts) {
             Some(ReadResult::Facts(facts)) => Some(facts),
             _ => None,
@@ -219,25 +225,25 @@ impl HostRun {
 
     /// Returns the directory that acts as `/` on a lab host (a simulated host on the control node),
     /// or an empty string for a real host or before facts are known.
-    pub(crate) fn lab_root(&self) -> &str {
+    pub fn lab_root(&self) -> &str {
         self.facts().and_then(|facts| facts.lab_root.as_deref()).unwrap_or_default()
     }
 
     /// Returns the user that tasks run as, or `None` for the login user. The inventory's setting
     /// takes precedence.
-    pub(crate) fn user(&self, keyword: Option<bool>, user: Option<&str>) -> Option<String> {
+    pub fn user(&self, keyword: Option<bool>, user: Option<&str>) -> Option<String> {
         let becomes = self.fleet.become_.or(keyword).unwrap_or(false);
         becomes.then(|| user.unwrap_or(&self.fleet.become_user).to_owned())
     }
 
     /// Returns the user as whom the host is observed outside its tasks.
-    pub(crate) fn observing_user(&self) -> Option<String> {
+    pub fn observing_user(&self) -> Option<String> {
         self.user(Some(self.becomes), None)
     }
 
     /// Returns the user who writes the run's own files, namely the lock and handler markers. This
     /// is root if any task becomes root.
-    pub(crate) fn writing_user(&self) -> Option<String> {
+    pub fn writing_user(&self) -> Option<String> {
         match self.lock_login {
             Some(_) => Some(LOCK_SESSION.to_owned()),
             None => self.user(Some(self.becomes || self.has_root), None),
@@ -274,7 +280,8 @@ impl HostRun {
         self.observed_as.as_deref() == user
     }
 
-    pub(crate) async fn session(
+    /// Returns the session of `user`, which is opened if necessary.
+    pub async fn session(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -302,7 +309,7 @@ impl HostRun {
     }
 
     /// Performs `reads` and all stale reads in one round trip.
-    pub(crate) async fn read(
+    pub async fn read(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -349,7 +356,7 @@ impl HostRun {
     }
 
     /// Closes the session of `user`.
-    pub(crate) fn close_session(&mut self, user: Option<&str>) {
+    pub fn close_session(&mut self, user: Option<&str>) {
         if let Some(session) = self.sessions.remove(&user.map(str::to_owned)) {
             self.recap.round_trips += session.round_trips();
         }
@@ -397,12 +404,12 @@ impl HostRun {
     }
 
     /// Returns the change that reacquires the lock that the session of `user` held.
-    pub(crate) fn lock_of(&self, user: Option<&str>) -> Option<Change> {
+    pub fn lock_of(&self, user: Option<&str>) -> Option<Change> {
         self.locks.get(&user.map(str::to_owned)).cloned()
     }
 
     /// Performs one read without caching the result.
-    pub(crate) async fn read_uncached(
+    pub async fn read_uncached(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -417,7 +424,7 @@ impl HostRun {
 
     /// Performs reads in one round trip without caching them. Returns one result for each, in
     /// order.
-    pub(crate) async fn read_all_uncached(
+    pub async fn read_all_uncached(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -434,7 +441,7 @@ impl HostRun {
 
     /// Applies `changes` in one round trip and invalidates the observations that they affect.
     /// Conditions have no results of their own: one that is not met fails the change after it.
-    pub(crate) async fn change(
+    pub async fn change(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -499,7 +506,7 @@ impl HostRun {
     }
 
     /// Applies idempotent `changes`, retrying if the connection is lost.
-    pub(crate) async fn apply_idempotent(
+    pub async fn apply_idempotent(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -564,12 +571,12 @@ impl HostRun {
     }
 
     /// Invalidates `reads` so that they are repeated.
-    pub(crate) fn invalidate_reads(&mut self, reads: &[Read]) {
+    pub fn invalidate_reads(&mut self, reads: &[Read]) {
         self.host_state.forget(|read| reads.contains(read));
     }
 
     /// Marks the host as lost.
-    pub(crate) fn mark_lost(&mut self) {
+    pub fn mark_lost(&mut self) {
         self.flow.leave();
         self.failed_current_step = true;
         self.recap.unreachable += u32::from(self.lost_reason.is_none());
@@ -589,7 +596,7 @@ impl HostRun {
     }
 
     /// Returns the total round trips of the open sessions.
-    pub(crate) fn round_trips(&self) -> u64 {
+    pub fn round_trips(&self) -> u64 {
         self.sessions.values().map(|session| session.round_trips()).sum()
     }
 }

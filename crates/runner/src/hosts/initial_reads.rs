@@ -19,7 +19,7 @@ use crate::variables::vars::{PlayVars, VarScope};
 
 impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Returns, for each host, the reads of the tasks of `playbook` that are known in advance.
-    pub(crate) fn task_reads(&self, playbook: &Playbook) -> Vec<Vec<Read>> {
+    pub fn task_reads(&self, playbook: &Playbook) -> Vec<Vec<Read>> {
         let programs: Vec<(Vec<usize>, PlayProgram, PlayVars)> = playbook
             .plays
             .iter()
@@ -76,7 +76,7 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
     }
 
     /// Performs each host's `reads`, on all hosts concurrently.
-    pub(crate) async fn read_all(&mut self, reads: Vec<Vec<Read>>) {
+    pub async fn read_all(&mut self, reads: Vec<Vec<Read>>) {
         let context = &self.context;
         let tasks = self.hosts.iter_mut().zip(reads).filter(|(host, reads)| {
             !(host.is_out
@@ -100,7 +100,7 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
 }
 
 /// Removes a host from the run because it is unreachable or denies access.
-pub(crate) fn mark_host_lost(
+pub fn mark_host_lost(
     context: &crate::context::RunContext<'_>,
     host: &mut super::host::HostRun,
     task: &str,

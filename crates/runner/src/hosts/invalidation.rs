@@ -109,7 +109,7 @@ impl HostRun {
     }
 
     /// Returns the machine ID, which is the same under all of the machine's inventory names.
-    pub(crate) fn machine_id(&self) -> Option<String> {
+    pub fn machine_id(&self) -> Option<String> {
         if is_local_host(&self.fleet.connection_vars()) {
             return Some(LOCAL_MACHINE_ID.clone());
         }

@@ -61,21 +61,22 @@ impl OperationLock {
 
 /// The locks that a run holds.
 #[derive(Debug, Default)]
-pub(crate) struct RunLock {
+pub struct RunLock {
     /// The indices of the locked hosts.
     locked_hosts: BTreeSet<usize>,
     is_acquired: bool,
-    pub(crate) held: HeldLocks,
+    /// The locks to renew while the run is busy.
+    pub held: HeldLocks,
 }
 
 impl RunLock {
     /// Makes the next [`Self::acquire`] lock the hosts that have been observed since the last one.
-    pub(crate) fn include_new_hosts(&mut self) {
+    pub fn include_new_hosts(&mut self) {
         self.is_acquired = false;
     }
 
     /// Returns the name of each locked host, with the path of its lock.
-    pub(crate) fn paths(&self, hosts: &[HostRun]) -> Vec<(String, String)> {
+    pub fn paths(&self, hosts: &[HostRun]) -> Vec<(String, String)> {
         let locked = self.locked_hosts.iter().filter_map(|index| hosts.get(*index));
         locked.map(|host| (host.name().to_owned(), host.run_files.lock.clone())).collect()
     }
@@ -84,7 +85,7 @@ impl RunLock {
     /// on which it has seen a lock. A user's playbook, which may not involve any server, locks the
     /// hosts that it has observed. The first server, or else the first host, is locked first, so that
     /// exactly one of two competing operators wins. The others are then locked concurrently.
-    pub(crate) async fn acquire(
+    pub async fn acquire(
         &mut self,
         context: &RunContext<'_>,
         hosts: &mut [HostRun],
@@ -137,7 +138,7 @@ impl RunLock {
 
     /// Fails if another run has taken the lock, or if no locked host can be asked. Otherwise only a
     /// change on a locked host would notice that.
-    pub(crate) async fn confirm(
+    pub async fn confirm(
         &self,
         context: &RunContext<'_>,
         hosts: &mut [HostRun],
@@ -176,7 +177,7 @@ impl RunLock {
     }
 
     /// Releases the lock, unless it is borrowed. On a host that was lost, it expires by itself.
-    pub(crate) async fn release(&mut self, context: &RunContext<'_>, hosts: &mut [HostRun]) {
+    pub async fn release(&mut self, context: &RunContext<'_>, hosts: &mut [HostRun]) {
         self.is_acquired = false;
         self.held.set(&[]);
         let locked_hosts = std::mem::take(&mut self.locked_hosts);
@@ -204,7 +205,7 @@ fn is_borrowed(context: &RunContext<'_>, host: &HostRun) -> bool {
 }
 
 /// Returns whether the run `id` holds the lock on `host`, and is not known to have died.
-pub(crate) fn is_held_by_live_run(host: &HostRun, id: &str) -> bool {
+pub fn is_held_by_live_run(host: &HostRun, id: &str) -> bool {
     host.run_files.holder.as_ref().zip(host.facts()).is_some_and(|(holder, facts)| {
         holder.id.split('@').next() == Some(id)
             && facts.clock_unix_ms < holder.expires_unix_ms
@@ -279,7 +280,7 @@ fn pid_namespace_id() -> Option<String> {
 }
 
 /// Returns the lock holder ID, which all runs of a command share.
-pub(crate) fn holder_id(context: &RunContext<'_>) -> String {
+pub fn holder_id(context: &RunContext<'_>) -> String {
     qualified_holder_id(&context.hooks.lock_terms().id)
 }
 

@@ -16,14 +16,14 @@ use super::host::HostRun;
 use crate::context::Connector;
 
 /// A change renews the lock only on its own host, and a long step may change only agents.
-pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(120);
+pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(120);
 
 /// The time that a host gets for one renewal. It may be rebooting.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs `work`, and meanwhile `renew` after each `interval`. A renewal is never cancelled, because it
 /// could then arrive after the release.
-pub(crate) async fn while_renewing<T>(
+pub async fn while_renewing<T>(
     interval: Duration,
     work: impl Future<Output = T>,
     renew: impl AsyncFn(),
@@ -44,7 +44,7 @@ pub(crate) async fn while_renewing<T>(
 
 /// The locks of a run, which are renewed in sessions of their own while the run uses its sessions.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HeldLocks(Rc<RefCell<Vec<HeldLock>>>);
+pub struct HeldLocks(Rc<RefCell<Vec<HeldLock>>>);
 
 #[derive(Clone, Debug)]
 struct HeldLock {
@@ -65,7 +65,7 @@ impl HeldLocks {
     }
 
     /// Renews all locks. The run's next change on a host notices if its lock was lost.
-    pub(crate) async fn renew(&self, connector: &dyn Connector) {
+    pub async fn renew(&self, connector: &dyn Connector) {
         let renew = async |HeldLock { host, user, renewal }| {
             let request = async {
                 connector.connect(&host, user.as_deref()).await?.change(vec![renewal]).await

@@ -28,7 +28,7 @@ const IGNORED_VARIABLES: [&str; 7] = [
 
 impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Switches the hosts at `host_indices` to the connection settings of `play`.
-    pub(crate) fn log_in_for_play(&mut self, play: &Play, vars: &PlayVars, host_indices: &[usize]) {
+    pub fn log_in_for_play(&mut self, play: &Play, vars: &PlayVars, host_indices: &[usize]) {
         let scope = self.scope(vars);
         for &host_index in host_indices {
             let Some(host) = self.hosts.get_mut(host_index) else { continue };
@@ -229,4 +229,51 @@ pub(super) fn reference(name: &str) -> Json {
 
 fn invalid(message: String) -> TemplateError {
     TemplateError { kind: ErrorKind::Other, line: None, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::LazyLock;
+
+    use k3sup_rs_ansible::playbook::program::PlayProgram;
+
+    use super::*;
+    use crate::conventions::Conventions;
+    use crate::files::library::BuiltIns;
+    use crate::{Fleet, FleetHost, Library};
+
+    static NO_FILES: LazyLock<BuiltIns> = LazyLock::new(|| BuiltIns {
+        files: Vec::new(),
+        folder_of: |_| None,
+        conventions: Conventions::default(),
+    });
+
+    #[test]
+    fn connection_keywords_become_variables_unless_the_inventory_sets_them() {
+        let text = "[{hosts: all, tasks: [{ping: , remote_user: app, port: '{{ 22 + 1 }}', \
+                become_method: su, become_exe: sudo su, become_flags: -l}]}]";
+        let library = Library::built_in(&NO_FILES).with_playbook("play.yml", text.to_owned());
+        let file = library.playbook("play.yml").unwrap().file;
+        let playbook = k3sup_rs_ansible::playbook::parse(&file, &library).unwrap();
+        let program = PlayProgram::from_play(&playbook.plays[0]);
+        let mut fleet_host = FleetHost::new("web1");
+        fleet_host.vars.set("ansible_user", Var::Plain("admin".into()));
+        let vars = fleet_host.vars.clone();
+        let scope = LoginScope {
+            engine: &Engine::new(),
+            host: &HostRun::new(fleet_host, Fleet::default().distribution, false),
+            inherited: &program.tasks().next().unwrap().inherited,
+            task_vars: &vars,
+            host_vars: &vars,
+        };
+        let expected = [
+            ("ansible_port", "23"),
+            ("ansible_become_method", "su"),
+            ("ansible_become_exe", "sudo su"),
+            ("ansible_become_flags", "-l"),
+        ];
+        let expected = expected.map(|(name, value)| (name.to_owned(), Var::Plain(value.into())));
+        assert_eq!(scope.login(true).unwrap(), BTreeMap::from(expected));
+    }
 }

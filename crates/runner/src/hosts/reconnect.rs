@@ -22,7 +22,7 @@ const DISCONNECTS_MAX: u32 = 3;
 const IDLE_TIMEOUT_MS: u64 = 180_000;
 
 /// The result of sending changes to a host.
-pub(crate) enum ChangeOutcome {
+pub enum ChangeOutcome {
     /// One result for each attempted change.
     Results(Vec<Result<ChangeResult, HostError>>),
     /// The connection was lost and restored. The host's observed state shows what was applied.
@@ -31,7 +31,7 @@ pub(crate) enum ChangeOutcome {
 
 impl HostRun {
     /// Reconnects after `error` on the session of `user`.
-    pub(crate) async fn reconnect(
+    pub async fn reconnect(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,

@@ -7,7 +7,7 @@ use super::host::HostRun;
 use crate::context::RunContext;
 
 /// The path of root's lock, relative to the host's root directory.
-pub(crate) const LOCK_PATH: &str = "/run/k3sup-rs/lock";
+pub const LOCK_PATH: &str = "/run/k3sup-rs/lock";
 
 /// The directory of root's handler markers.
 const MARKER_DIR: &str = "/var/lib/k3sup-rs/pending";
@@ -20,24 +20,24 @@ pub(crate) const HOLDER_BYTES_MAX: u64 = 4096;
 
 /// The locations of the lock and markers on a host, and what other runs left there.
 #[derive(Debug, Default)]
-pub(crate) struct HostRunFiles {
+pub struct HostRunFiles {
     /// The path of the lock file, which is empty until the host has been observed.
-    pub(crate) lock: String,
+    pub lock: String,
     /// The directory of handler markers.
-    pub(crate) directory: String,
+    pub directory: String,
     pub(crate) holder: Option<LockHolder>,
     /// The file names of the markers.
-    pub(crate) markers: Vec<String>,
+    pub markers: Vec<String>,
 }
 
 impl HostRunFiles {
     /// Returns whether the locations have been determined.
-    pub(crate) fn has_paths(&self) -> bool {
+    pub fn has_paths(&self) -> bool {
         !self.lock.is_empty()
     }
 
     /// Returns the reads that fetch the markers and the lock.
-    pub(crate) fn reads(&self) -> Vec<Read> {
+    pub fn reads(&self) -> Vec<Read> {
         vec![
             Read::Directory { path: self.directory.clone() },
             Read::File { path: self.lock.clone(), bytes_max: HOLDER_BYTES_MAX },
@@ -48,7 +48,7 @@ impl HostRunFiles {
 impl HostRun {
     /// Determines the locations of the lock and markers from the facts that were just read. On a
     /// lab host (a simulated host), they are below `lab_root`, the directory that acts as its `/`.
-    pub(crate) fn locate_run_files(&mut self) {
+    pub fn locate_run_files(&mut self) {
         let Some(facts) = self.facts() else { return };
         let runs_as_root = facts.is_root || self.writing_user().is_some_and(|user| user == "root");
         let (root, home) = (self.lab_root(), &facts.machine.home);
@@ -62,7 +62,7 @@ impl HostRun {
 
     /// Loads the lock and markers that other runs left, before the first change. This needs no
     /// round trip if they were part of the initial reads.
-    pub(crate) async fn read_run_files(&mut self, context: &RunContext<'_>) {
+    pub async fn read_run_files(&mut self, context: &RunContext<'_>) {
         if self.is_out || !self.run_files.has_paths() {
             return;
         }

@@ -33,11 +33,7 @@ pub(crate) struct GatheredFacts {
 impl HostRun {
     /// Records the result of `read`. As in Ansible, facts in a user-defined play stay unchanged
     /// until they are gathered again.
-    pub(crate) fn record_observation(
-        &mut self,
-        read: Read,
-        response: Result<ReadResult, HostError>,
-    ) {
+    pub fn record_observation(&mut self, read: Read, response: Result<ReadResult, HostError>) {
         let updates_facts =
             read == Read::Facts && (self.play.is_none() || self.fact_vars.is_none());
         self.host_state.insert(read, response);
@@ -49,7 +45,7 @@ impl HostRun {
     }
 
     /// Gathers facts as `user`, unless the current ones are still valid.
-    pub(crate) async fn gather(
+    pub async fn gather(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -125,7 +121,7 @@ impl HostRun {
     }
 
     /// Sets a variable on the host.
-    pub(crate) fn set_var(&mut self, name: impl Into<String>, var: Var) {
+    pub fn set_var(&mut self, name: impl Into<String>, var: Var) {
         Arc::make_mut(&mut self.registered_vars).insert(name.into(), var);
     }
 

@@ -20,15 +20,15 @@ use crate::hosts::host::HostRun;
 
 /// A copy-on-write value: it is cloned if it is modified while shared.
 #[derive(Debug, Default)]
-pub(crate) struct CowArc<T>(Arc<T>);
+pub struct CowArc<T>(Arc<T>);
 
 impl<T> CowArc<T> {
-    pub(crate) fn new(value: T) -> Self {
+    pub fn new(value: T) -> Self {
         Self(Arc::new(value))
     }
 
     /// Returns the current value, which later changes leave as it is.
-    pub(crate) fn share(&self) -> Arc<T> {
+    pub fn share(&self) -> Arc<T> {
         Arc::clone(&self.0)
     }
 }

@@ -17,7 +17,7 @@ const TEXT_CHARS_MAX: usize = 64 * 1024;
 
 /// Masks the secrets of a run.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Masker {
+pub struct Masker {
     secrets: Vec<Secret>,
     /// The cluster's tokens, which are known only once the servers have been observed.
     tokens: Arc<Mutex<Vec<Secret>>>,
@@ -26,7 +26,7 @@ pub(crate) struct Masker {
 
 impl Masker {
     /// Creates a masker for the values that `control_node` decrypts, before or during the run.
-    pub(crate) fn new(control_node: Option<Arc<dyn LookupContext>>) -> Self {
+    pub fn new(control_node: Option<Arc<dyn LookupContext>>) -> Self {
         Self { control_node, ..Self::default() }
     }
 
@@ -38,7 +38,7 @@ impl Masker {
     }
 
     /// Registers one of the cluster's tokens.
-    pub(crate) fn add_token(&self, token: &Secret) {
+    pub fn add_token(&self, token: &Secret) {
         let mut tokens = self.tokens.lock();
         if !tokens.contains(token) {
             tokens.push(token.clone());
@@ -46,7 +46,7 @@ impl Masker {
     }
 
     /// Returns `text` for display: without secrets and control characters, and of a limited length.
-    pub(crate) fn mask(&self, text: &str) -> String {
+    pub fn mask(&self, text: &str) -> String {
         let mut text = self.hide_secrets(strip_control_chars(text));
         if let Some((end, _)) = text.char_indices().nth(TEXT_CHARS_MAX) {
             text.replace_range(end.., "… (cut)");

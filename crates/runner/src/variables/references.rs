@@ -19,7 +19,7 @@ use crate::run::Run;
 impl<'run, H: Hooks<'run>> Run<'run, H> {
     /// Returns the variables that `step` expects from the run on the hosts at `host_indices`. The
     /// author's own variables and template files are replaced by what they refer to.
-    pub(crate) fn free_variables(
+    pub fn free_variables(
         &self,
         step: &TaskStep,
         vars: &PlayVars,
@@ -142,7 +142,7 @@ impl<'run, H: Hooks<'run>> TaskScope<'_, 'run, H> {
 }
 
 /// Returns the names that the loop of `step` defines.
-pub(crate) fn loop_variables(step: &TaskStep) -> impl Iterator<Item = &String> {
+pub fn loop_variables(step: &TaskStep) -> impl Iterator<Item = &String> {
     step.task.loop_.iter().flat_map(|it| std::iter::once(&it.variable).chain(&it.index_variable))
 }
 

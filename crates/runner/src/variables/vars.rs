@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 use crate::hosts::host::HostRun;
 
 /// The variable sources that all hosts share at one point in the run.
-pub(crate) struct VarScope<'a> {
+pub struct VarScope<'a> {
     pub(crate) hosts: Arc<HostVars>,
     pub(crate) others: Arc<dyn OtherHosts>,
     pub(crate) play: &'a PlayVars,
@@ -23,21 +23,21 @@ pub(crate) struct VarScope<'a> {
 
 /// The variables that a play provides to its tasks.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PlayVars {
+pub struct PlayVars {
     /// The defaults of the play's public roles.
     pub(super) defaults: Vec<Arc<VarLayer>>,
     /// The play's own variables.
-    pub(super) vars: Arc<VarLayer>,
+    pub vars: Arc<VarLayer>,
     /// The answers to `vars_prompt`.
     pub(super) answers: Option<Arc<VarLayer>>,
     /// The variables of `vars_files`, as far as they are known without a host.
-    pub(super) files: Vec<Arc<VarLayer>>,
+    pub files: Vec<Arc<VarLayer>>,
     /// The variables of `vars_files` for each host, if a name is a template.
     pub(super) host_files: BTreeMap<String, Vec<Arc<VarLayer>>>,
     /// The variables of the play's public roles.
-    pub(super) roles: Vec<Arc<VarLayer>>,
+    pub roles: Vec<Arc<VarLayer>>,
     /// The variables that describe the play, such as its name and its roles.
-    pub(super) names: Arc<VarLayer>,
+    pub names: Arc<VarLayer>,
     /// The roles that have been listed, imported or included.
     loaded_roles: Vec<Arc<PlaybookRole>>,
     /// The play's hosts: all of them, those that remain, and those of the current wave (`serial`
@@ -49,12 +49,12 @@ pub(crate) struct PlayVars {
 
 impl PlayVars {
     /// Creates the variables of a play that has not started yet.
-    pub(crate) fn new(vars: VarLayer, answers: Option<Arc<VarLayer>>) -> Self {
+    pub fn new(vars: VarLayer, answers: Option<Arc<VarLayer>>) -> Self {
         Self { vars: Arc::new(vars), answers, ..Self::default() }
     }
 
     /// Sets a variable that describes the play.
-    pub(crate) fn describe(&mut self, name: &str, value: Json) {
+    pub fn describe(&mut self, name: &str, value: Json) {
         Arc::make_mut(&mut self.names).insert(name.to_owned(), Var::Plain(value));
     }
 
@@ -84,7 +84,7 @@ impl PlayVars {
     }
 
     /// Records that the play matches `all` these hosts, and starts on the `remaining` ones.
-    pub(crate) fn begin(&mut self, all: Vec<String>, remaining: Vec<String>) {
+    pub fn begin(&mut self, all: Vec<String>, remaining: Vec<String>) {
         self.hosts = [all, remaining, Vec::new()];
         self.rebuild_host_list_vars();
     }
@@ -128,7 +128,7 @@ impl PlayVars {
 
 impl VarScope<'_> {
     /// Returns the variables for an evaluation on `host` that is not a playbook task.
-    pub(crate) fn host(&self, host: &HostRun) -> Vars {
+    pub fn host(&self, host: &HostRun) -> Vars {
         self.layered(Some(host), &TaskVarLayers::default(), &VarLayer::new())
     }
 
@@ -144,7 +144,7 @@ impl VarScope<'_> {
 
     /// Returns the variables of `step` on `host`. `item_facts` holds the facts that earlier loop
     /// items set, and `item` the current item's variables.
-    pub(crate) fn step(
+    pub fn step(
         &self,
         host: &HostRun,
         step: &TaskStep,

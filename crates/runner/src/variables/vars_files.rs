@@ -16,7 +16,7 @@ use crate::run::Run;
 type LoadedFiles = BTreeMap<String, Arc<VarLayer>>;
 
 /// Returns whether the name of one of the `vars_files` of `play` is a template.
-pub(crate) fn has_templated_vars_files(play: &Play) -> bool {
+pub fn has_templated_vars_files(play: &Play) -> bool {
     play.vars_files.iter().flatten().any(|file| file.text.contains('{'))
 }
 

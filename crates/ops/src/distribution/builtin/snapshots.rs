@@ -2,7 +2,7 @@
 
 use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 use k3sup_rs_cluster::snapshots::schedule::Schedule;
-use k3sup_rs_runner::NodeLocation;
+use k3sup_rs_safeguards::NodeLocation;
 
 use super::Builtin;
 use crate::distribution::snapshots::Snapshots;

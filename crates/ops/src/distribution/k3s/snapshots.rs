@@ -3,7 +3,7 @@
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::snapshots::endpoint::host_and_port;
 use k3sup_rs_cluster::snapshots::schedule::check_k3s_schedule;
-use k3sup_rs_runner::NodeLocation;
+use k3sup_rs_safeguards::NodeLocation;
 
 use super::K3s;
 use crate::distribution::snapshots::Snapshots;

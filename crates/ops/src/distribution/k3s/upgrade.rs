@@ -11,8 +11,8 @@ use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_k3s::{PinnedK3s, pinned_k3s, resolve_k3s_channel};
-use k3sup_rs_runner::k3s_versions;
 use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_safeguards::k3s_versions;
 use serde_json::Value as Json;
 
 use super::K3s;

@@ -54,7 +54,7 @@ impl<'run, H: Hooks<'run>> Run<'run, H> {
     }
 
     /// Shows the warnings of a built-in task before its changes, because they may explain a long wait.
-    pub(crate) fn report_planned_warnings(&mut self, jobs: &[Job]) {
+    pub fn report_planned_warnings(&mut self, jobs: &[Job]) {
         for job in jobs.iter().filter(|_| self.context.conventions.reports_progress) {
             let Some(host) = self.hosts.get_mut(job.owner) else { continue };
             for item in job.items.iter().filter(|item| !item.task_keywords.no_log) {

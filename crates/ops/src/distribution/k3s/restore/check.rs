@@ -13,7 +13,7 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::settings::eval_host_var;
-use k3sup_rs_runner::{RestartKind, require_files};
+use k3sup_rs_safeguards::{RestartKind, require_files};
 
 use crate::Context;
 use crate::observer::Discard;

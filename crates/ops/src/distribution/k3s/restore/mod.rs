@@ -23,7 +23,7 @@ use k3sup_rs_cluster::protocol::{Change, Read};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState, cluster_of_k3s};
 use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotView};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::NodeLocation;
+use k3sup_rs_safeguards::NodeLocation;
 use peer_url::PeerUrlUpdate;
 use versions::version_variables;
 

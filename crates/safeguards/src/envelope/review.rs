@@ -1,0 +1,417 @@
+//! Compares the inventory with what was last applied, shows the plan, and stops at a slip.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use k3sup_rs_ansible::inventory::variables::{describe_setting, read_inputs};
+use k3sup_rs_ansible::playbook::Playbook;
+use k3sup_rs_ansible::template::Var;
+use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::risk::{Harm, Risk};
+use k3sup_rs_distribution::settings::eval_host_var;
+use serde_json::json;
+
+use super::applied::{AppliedRecord, Difference, DigestKey, Input, Slip, SlipSearch, Target};
+use super::consent;
+use super::forecast::{Forecast, expiring_snapshots, forecast};
+use super::git::Commit;
+use super::history::format_time;
+use super::observation::{Depth, Observation, observe};
+use super::recording::now_unix_s;
+use super::spec::SettingsPolicy;
+use super::{Envelope, agent_settings, hazards, project, restarts};
+use crate::cluster_variables::complete_cluster_variables;
+use crate::observe::ClusterRun as _;
+use crate::phases::repair::gets_release;
+use crate::survey::inspection::find_overrides;
+use crate::transaction::{canary, drains};
+use crate::workloads::prepare_workloads;
+use crate::{Phase, Run};
+use k3sup_rs_cluster::change_plan::{ChangePlan, SettingChange, list};
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::operator::owner;
+
+/// Reviews the inventory. With the `playbook` that applies it, the plan also has nodes and objects.
+pub(super) async fn review(
+    run: &mut Run<'_>,
+    envelope: &Envelope,
+    playbook: Option<&Playbook>,
+) -> Result<(), Failure> {
+    if let SettingsPolicy::RecordOne(_) = envelope.spec.settings {
+        read_templates(run, envelope).await;
+        let key = envelope.state.lock().digest_key.clone();
+        let inputs = capture(run, envelope, &key);
+        envelope.state.lock().inputs = Some(inputs);
+    }
+    if !envelope.spec.settings.compares() {
+        return Ok(());
+    }
+    let (previous, key, installed) = {
+        let state = envelope.state.lock();
+        (state.history.applied.clone(), state.digest_key.clone(), state.observed.installed.clone())
+    };
+    let Forecast { mut plan, losses, shared_setting_hosts, lost_storage, applications, .. } =
+        if let Some(playbook) = playbook {
+            forecast(run, playbook, &installed).await
+        } else {
+            read_templates(run, envelope).await;
+            Forecast::default()
+        };
+    let mut current =
+        AppliedRecord { commit: Commit::of(&run.fleet.directory), ..capture(run, envelope, &key) };
+    let losses = losses.into_iter().filter(|_| previous.is_none()).collect();
+    let previous = previous.unwrap_or_default();
+    // Options such as `--drain-timeout` arrive as extra variables, but hold for one command only.
+    let is_drain_setting = |name: &&String| {
+        name.starts_with("drain") && describe_setting(name, run.fleet.distribution).is_some()
+    };
+    for name in run.fleet.extra.keys().filter(is_drain_setting) {
+        current.take_setting(&previous, name);
+    }
+    // Without a record, nothing tells which inputs of a running cluster are new.
+    let is_comparable = installed.is_empty() || !previous.hosts.is_empty();
+    let target = (playbook.is_some() && is_comparable).then(|| target(run, installed.is_empty()));
+    let difference = Difference::new(&previous, &current);
+    plan.settings = difference.settings(run.fleet.distribution);
+    plan.omit_explained_drift();
+    if let Some(applications) = &applications {
+        super::goal::stale_addresses::plan(run, applications, &mut plan);
+    }
+    add_effects(run, &mut plan);
+    let lost_retention = [add_expiry(run, &mut plan).await, add_s3_expiry(run, &mut plan)];
+    if playbook.is_some() {
+        warn_about_rendered_settings(run, envelope, &plan, previous.hosts.is_empty());
+    }
+    // host-settings.yml announces the kernel settings that the plan does not show.
+    if plan.settings.iter().any(|it| it.name.starts_with("sysctl.") || it.name == "kernel_modules")
+    {
+        let vars = Arc::make_mut(&mut run.special_vars);
+        vars.insert("k3sup_plans_kernel".to_owned(), Var::Plain(true.into()));
+    }
+    let agent_restarts =
+        playbook.map_or(Ok(()), |_| agent_settings::plan_restarts(run, envelope, &mut plan));
+    if !plan.is_empty() {
+        run.context.sinks.lock().report.plan(&plan);
+    }
+    let mut slips = find_slips(run, &difference, losses, plan.is_destructive, target);
+    slips.extend(lost_retention.into_iter().flatten());
+    stop_at_slips(run, envelope, &slips, &previous)?;
+    stop_at_lost_storage(run, envelope, &lost_storage)?;
+    if playbook.is_some() {
+        let moves = plan.settings.iter().any(|it| it.name == "config.etcd-snapshot-dir");
+        super::missing_disks::check_snapshot_directory(run, installed.is_empty() || moves).await?;
+    }
+    let (nodes, others): (Vec<_>, Vec<_>) =
+        plan.objects.values().flatten().partition(|object| object.starts_with("Node "));
+    if !nodes.is_empty() {
+        crate::transaction::check_metadata(run, !others.is_empty()).await?;
+    }
+    run.policy.transactions.edits_objects = !others.is_empty();
+    agent_restarts?;
+    if playbook.is_some() && !envelope.keeps_changes {
+        hazards::check(run, &plan, applications.as_ref()).await?;
+    }
+    run.policy.transactions.judges_last =
+        !plan.objects.is_empty() && !plan.nodes.contains_key("restart");
+    if playbook.is_some() {
+        crate::phases::server_roles::check(run)?;
+        crate::phases::quorum::check_rollout(run, &plan.nodes)?;
+        check_drains(run, plan.nodes.get("restart").map_or(&[], Vec::as_slice)).await?;
+    }
+    if let Some(restarting) = plan.nodes.get("restart") {
+        restarts::check(run, envelope, restarting).await?;
+        refuse_overridden_changes(run, restarting).await?;
+        let workloads = applications.as_ref().map_or(&[][..], |it| &it.workloads);
+        canary::rank_agents(run, restarting, workloads);
+    }
+    crate::phases::shared_settings::plan(run, &shared_setting_hosts)?;
+    stop_at_older_checkout(run, envelope, &previous, &current, &plan)?;
+    let mut state = envelope.state.lock();
+    (state.inputs, state.plan) = (Some(current), plan);
+    state.forecast_applications = applications;
+    Ok(())
+}
+
+/// Warns of the settings that only `render` uses, if they or any hosts are new.
+fn warn_about_rendered_settings(
+    run: &Run<'_>,
+    envelope: &Envelope,
+    plan: &ChangePlan,
+    is_first: bool,
+) {
+    let nodes = envelope.inventory.hosts.iter().filter(|host| host.role.is_some());
+    let names: BTreeSet<&String> = nodes.flat_map(|host| host.marks.keys()).collect();
+    let is_reported = |name: &&String| {
+        let is_changed = || plan.settings.iter().any(|it| it.name == **name);
+        (is_first || !plan.new_hosts().is_empty() || is_changed())
+            && command_of(run, name) == Some("render")
+            && !project::reads_variable(&run.fleet.directory, name)
+    };
+    let names: Vec<_> = names.into_iter().filter(is_reported).map(|it| format!("`{it}`")).collect();
+    if !names.is_empty() {
+        run.context.warn(format!(
+            "`up` does not apply {}, which only the output of `k3sup-rs render` has",
+            list(&names)
+        ));
+    }
+}
+
+/// Returns the command that uses the setting `name`, if `up` does not.
+fn command_of(run: &Run<'_>, name: &str) -> Option<&'static str> {
+    describe_setting(name, run.fleet.distribution)?.command
+}
+
+/// Refuses the changes of settings that the `restarting` nodes would not use.
+async fn refuse_overridden_changes(
+    run: &mut Run<'_>,
+    restarting: &[String],
+) -> Result<(), Failure> {
+    let found = find_overrides(run, restarting).await;
+    let lines =
+        found.iter().flat_map(|(host, all)| all.iter().map(move |it| format!("{host}: {it}")));
+    let lines: Vec<String> = lines.collect();
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let remedy = Remedy::manual("delete the setting from that file").then_again();
+    Err(Refusal::new(lines.join("\n"), remedy).nothing_changed().into())
+}
+
+/// Refuses a plan whose drains cannot complete. Of the `restarting` nodes, those with a new release are drained.
+async fn check_drains(run: &mut Run<'_>, restarting: &[String]) -> Result<(), Failure> {
+    let is_drained =
+        |host: &HostRun| restarting.iter().any(|it| it == host.name()) && gets_release(run, host);
+    let hosts = run.hosts.iter().enumerate().filter(|(_, host)| is_drained(host));
+    let indices: Vec<usize> = hosts.map(|(index, _)| index).collect();
+    drains::find_obstacles(run, &indices).await;
+    drains::refuse_obstacles(run)
+}
+
+/// Returns the refusal of a slip if there is one, because it may be why a phase has ended with
+/// `failure`: without its file of variables, a run may look for the wrong release.
+pub(super) async fn find_cause(
+    run: &mut Run<'_>,
+    envelope: &Envelope,
+    failure: Failure,
+) -> Failure {
+    let is_reviewed = envelope.spec.settings.compares() && !envelope.accepts(Risk::Slip);
+    if !is_reviewed || failure.code == ExitCode::Interrupted {
+        return failure;
+    }
+    let (mut history, mut key, is_identified) = {
+        let state = envelope.state.lock();
+        (state.history.clone(), Some(state.digest_key.clone()), !state.observed.records.is_empty())
+    };
+    if !is_identified {
+        observe(run, Depth::Files).await;
+        (history, key) = Observation::of(run).history();
+    }
+    let Some((previous, key)) = history.applied.zip(key) else { return failure };
+    let slips = find_slips(
+        run,
+        &Difference::new(&previous, &capture(run, envelope, &key)),
+        Vec::new(),
+        false,
+        None,
+    );
+    if slips.is_empty() {
+        return failure;
+    }
+    let harm = Harm::new(Risk::Slip, refusal(run, &slips, &previous).nothing_changed());
+    let mut refusal = harm.into_failure();
+    refusal.hints.push(format!("as it is, the run would also fail: {}", failure.message));
+    refusal.hints.retain(|hint| !failure.hints.contains(hint));
+    refusal.hints.extend(failure.hints);
+    refusal
+}
+
+/// Evaluates what the command's playbooks will, to learn which variables and lookups are used. The
+/// playbooks report any errors and warnings themselves.
+async fn read_templates(run: &mut Run<'_>, envelope: &Envelope) {
+    run.context.is_muted.set(true);
+    if complete_cluster_variables(run).is_ok()
+        && envelope.spec.needs.contains(&Phase::ReadWorkloads)
+        && run.prepare_distribution().await.is_ok()
+    {
+        drop(run.cluster.plan_bootstrap(&run.hosts));
+        drop(prepare_workloads(run).await);
+    }
+    run.context.is_muted.set(false);
+}
+
+fn capture(run: &Run<'_>, envelope: &Envelope, key: &DigestKey) -> AppliedRecord {
+    let mut hosts = run.hosts_with_vars();
+    hosts.retain(|(host, _)| host.role.is_some() && host.facts.is_some() && !host.is_read_only);
+    let hosts = hosts.into_iter().map(|(host, vars)| (host.name, vars)).collect();
+    let inputs = read_inputs(&run.context.engine, &envelope.inventory, &hosts).into_iter();
+    AppliedRecord {
+        by: owner(),
+        unix_s: now_unix_s(),
+        commit: None,
+        hosts: hosts.into_keys().map(str::to_owned).collect(),
+        inputs: inputs
+            .map(|it| Input::new(it, key, |text| run.context.masker.mask(text)))
+            .collect(),
+    }
+}
+
+/// Adds the snapshots that a new retention deletes. Returns a slip if nobody has chosen that number.
+async fn add_expiry(run: &mut Run<'_>, plan: &mut ChangePlan) -> Option<Slip> {
+    let names = ["snapshot.retention", "config.etcd-snapshot-retention"];
+    let is_retention = |change: &SettingChange| names.contains(&change.name.as_str());
+    let is_chosen = plan.settings.iter().any(|it| is_retention(it) && it.after.is_some());
+    let change = plan.settings.iter_mut().find(|it| is_retention(it))?;
+    let effect = match expiring_snapshots(run).await {
+        0 => return None,
+        1 => "deletes 1 snapshot".to_owned(),
+        count => format!("deletes {count} snapshots"),
+    };
+    let slip = expire(change, effect);
+    (!is_chosen).then_some(slip)
+}
+
+/// Like [`add_expiry`], for S3.
+fn add_s3_expiry(run: &Run<'_>, plan: &mut ChangePlan) -> Option<Slip> {
+    const KEPT: &str = "(config | default({}))['etcd-s3-retention'] | default(snapshot.s3.retention) \
+        | default(k3sup_setting('snapshot.retention')) if snapshot.s3 is defined else ''";
+    let names = ["snapshot.s3.retention", "config.etcd-s3-retention"];
+    let is_retention = |change: &SettingChange| names.contains(&change.name.as_str());
+    let is_chosen = plan.settings.iter().any(|it| is_retention(it) && it.after.is_some());
+    let change = plan.settings.iter_mut().find(|it| is_retention(it) && it.before.is_some())?;
+    let server = run.hosts.iter().find(|host| host.is_server())?;
+    let kept: usize = eval_host_var(&run.context.engine, &server.fleet.vars, KEPT)?.parse().ok()?;
+    let is_lower = kept < change.before.as_ref()?.parse().ok()?;
+    let effect = format!("deletes all but {kept} snapshots of each server from S3");
+    is_lower.then(|| expire(change, effect)).filter(|_| !is_chosen)
+}
+
+/// Gives a retention its `effect`, and returns the slip that its removal would be.
+fn expire(change: &mut SettingChange, effect: String) -> Slip {
+    let message = format!("`{}` is gone, and the value that applies now {effect}", change.name);
+    change.effect = Some(effect);
+    Slip { message, hint: "set the number of snapshots to keep" }
+}
+
+fn add_effects(run: &Run<'_>, plan: &mut ChangePlan) {
+    for change in &mut plan.settings {
+        change.effect = command_of(run, &change.name).map(|it| format!("for `k3sup-rs {it}`"));
+    }
+    let is_address = |name: &str| ["api_vip", "api_endpoint", "loadbalancer_vip"].contains(&name);
+    for change in plan.settings.iter_mut().filter(|it| is_address(&it.name) && it.before.is_some())
+    {
+        change.effect =
+            Some("afterwards, update your kubeconfig with `k3sup-rs kubeconfig`".to_owned());
+    }
+}
+
+fn target(run: &Run<'_>, is_new: bool) -> Target {
+    let is_blank = |var: &Var| {
+        let (Var::Plain(value) | Var::Template(value)) = var else { return false };
+        [json!(null), json!(""), json!([]), json!({})].contains(value)
+    };
+    let variables = run.fleet.hosts.iter().flat_map(|host| host.vars.iter());
+    let blank = variables.filter(|(_, var)| is_blank(var)).map(|(name, _)| name.to_string());
+    let idle_hosts = run.fleet.hosts.iter().filter(|host| host.role.is_none());
+    Target {
+        is_new,
+        has_kubernetes: run.cluster.has_kubernetes(),
+        blank_variables: blank.collect(),
+        idle_groups: idle_hosts.flat_map(|host| host.groups.iter().cloned()).collect(),
+    }
+}
+
+fn find_slips(
+    run: &Run<'_>,
+    difference: &Difference<'_>,
+    unrecorded_losses: Vec<String>,
+    is_destructive: bool,
+    target: Option<Target>,
+) -> BTreeSet<Slip> {
+    let is_used_by_project = &|name: &str| project::reads_variable(&run.fleet.directory, name);
+    SlipSearch {
+        difference,
+        distribution: run.fleet.distribution,
+        is_used_by_project,
+        unrecorded_losses,
+        is_destructive,
+        target,
+    }
+    .find()
+}
+
+fn refusal(run: &Run<'_>, slips: &BTreeSet<Slip>, previous: &AppliedRecord) -> Refusal {
+    let reference = if previous.hosts.is_empty() {
+        String::new()
+    } else {
+        format!(", compared with what {} applied at {}", previous.by, format_time(previous.unix_s))
+    };
+    let lines: Vec<&str> = slips.iter().map(|slip| slip.message.as_str()).collect();
+    let message = format!("the inventory seems to have a mistake{reference}\n{}", lines.join("\n"));
+    let hints: BTreeSet<&str> = slips.iter().map(|slip| slip.hint).collect();
+    let mut remedies = hints.into_iter().map(|hint| Remedy::manual(hint).then_again());
+    let first = remedies.next().unwrap_or_else(|| Remedy::manual("correct the inventory"));
+    remedies.fold(Refusal::new(run.context.masker.mask(&message), first), Refusal::or)
+}
+
+fn stop_at_slips(
+    run: &Run<'_>,
+    envelope: &Envelope,
+    slips: &BTreeSet<Slip>,
+    previous: &AppliedRecord,
+) -> Result<(), Failure> {
+    if slips.is_empty() {
+        return Ok(());
+    }
+    consent::require(
+        run,
+        envelope,
+        Harm::new(Risk::Slip, refusal(run, slips, previous).nothing_changed()),
+    )
+}
+
+fn stop_at_lost_storage(
+    run: &Run<'_>,
+    envelope: &Envelope,
+    edits: &[String],
+) -> Result<(), Failure> {
+    if edits.is_empty() {
+        return Ok(());
+    }
+    let message = format!("an application would start without its files\n{}", edits.join("\n"));
+    let remedy = Remedy::manual("correct the manifests").then_again();
+    let refusal = Refusal::new(run.context.masker.mask(&message), remedy);
+    consent::require(run, envelope, Harm::new(Risk::StrandedData, refusal.nothing_changed()))
+}
+
+fn stop_at_older_checkout(
+    run: &Run<'_>,
+    envelope: &Envelope,
+    previous: &AppliedRecord,
+    current: &AppliedRecord,
+    plan: &ChangePlan,
+) -> Result<(), Failure> {
+    let Some(applied) = previous.commit.as_ref().filter(|_| !plan.is_empty()) else {
+        return Ok(());
+    };
+    let (subject, update) = match &current.commit {
+        Some(commit) if !commit.is_older_than(applied, &run.fleet.directory) => return Ok(()),
+        Some(commit) => (
+            format!("this checkout ({commit}) is"),
+            "update the checkout, for example with `git pull`",
+        ),
+        None => (
+            "this directory has no Git commit, so it may be".to_owned(),
+            "change to a current checkout of the inventory",
+        ),
+    };
+    let message = format!(
+        "{subject} older than the commit {applied} that {} applied at {}, and reverts it: {}",
+        previous.by,
+        format_time(previous.unix_s),
+        list(&plan.lines())
+    );
+    let update = Remedy::manual(update).then_again();
+    let refusal = Refusal::new(run.context.masker.mask(&message), update);
+    consent::require(run, envelope, Harm::new(Risk::OlderCheckout, refusal.nothing_changed()))
+}

@@ -1,0 +1,49 @@
+//! Reads the settings that the inventory gives the Kubernetes components of a host.
+
+use k3sup_rs_cluster::k3s::ComponentSettings;
+use k3sup_rs_distribution::settings::eval_host_var;
+use serde_json::{Map, Value as Json, json};
+
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_runner::hosts::host::HostRun;
+
+/// The key of the kubelet's arguments in `config`.
+pub(crate) const KUBELET: &str = "kubelet-arg";
+
+/// Returns the host's `config` and `kubelet_config`, unless they cannot be evaluated.
+pub(crate) fn inventory_settings(
+    context: &RunContext<'_>,
+    host: &HostRun,
+) -> Option<(Map<String, Json>, Json)> {
+    let both = "[config | default({}, true), kubelet_config | default({}, true)] | to_json";
+    serde_json::from_str(&eval_host_var(&context.engine, &host.fleet.vars, both)?).ok()
+}
+
+/// Returns the paths that the inventory variable `files` writes on the host, separated by spaces.
+pub(crate) fn file_destinations(context: &RunContext<'_>, host: &HostRun) -> String {
+    let paths = "files | default([], true) | map(attribute='dest') | join(' ')";
+    eval_host_var(&context.engine, &host.fleet.vars, paths).unwrap_or_default()
+}
+
+/// Returns the file and the directory that the host's K3s copies for its kubelet, and without which it does not start.
+pub(crate) fn kubelet_sources(host: &HostRun) -> Vec<String> {
+    let installations = host.facts().into_iter().flat_map(|facts| &facts.k3s);
+    let kubelets = installations.map(|k3s| ComponentSettings::new(&json!(k3s.settings), KUBELET));
+    let sources = kubelets.flat_map(|it| ["config", "config-dir"].map(|name| it.value(name)));
+    sources.flatten().filter(|source| is_copied(source)).collect()
+}
+
+/// Returns whether K3s certainly copies `source`. Another path may lead into the kubelet's own directory.
+pub(crate) fn is_copied(source: &str) -> bool {
+    source.starts_with('/') && !source.contains("/agent/etc/kubelet.conf.d")
+}
+
+/// Returns the settings of the host's kubelet. It has none if they cannot be evaluated.
+pub(crate) fn kubelet_settings(context: &RunContext<'_>, host: &HostRun) -> ComponentSettings {
+    // Most hosts of a large inventory have neither variable.
+    let is_set =
+        ["config", "kubelet_config"].into_iter().any(|it| host.fleet.vars.get(it).is_some());
+    let settings = is_set.then(|| inventory_settings(context, host)).flatten();
+    let (config, file) = settings.unwrap_or_default();
+    ComponentSettings::new(&Json::Object(config), KUBELET).with_file(file)
+}

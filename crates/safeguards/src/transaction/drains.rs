@@ -1,0 +1,180 @@
+//! Refuses the drains that no waiting could complete, or that would part a workload from its files.
+//!
+//! A command learns which nodes it drains from its plan or from a run in check mode, so the refusal
+//! precedes its first change.
+
+use std::collections::BTreeMap;
+
+use k3sup_rs_ansible::modules::drain_timeout_ms;
+use k3sup_rs_ansible::template::{Engine, Vars};
+use k3sup_rs_cluster::protocol::{
+    ApiAction, ApiAnswer, ApiQuery, Change, DrainObstacle, DrainObstacles, DrainOptions,
+    Maintenance,
+};
+use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_distribution::settings::eval_host_var;
+
+use super::api;
+use super::host_paths::files_left_behind;
+use crate::Run;
+use crate::envelope::OperationSpec;
+use crate::node::satisfies;
+use k3sup_rs_runner::execution::job::{ItemOutcome, ItemStage, Job};
+use k3sup_rs_runner::hosts::host::HostRun;
+
+/// A `before` hook may remove an obstacle, for example by scaling an application up.
+const HAS_HOOK: &str = "hooks is defined and hooks is mapping and hooks.before is defined";
+
+fn has_hook(run: &Run<'_>, index: usize) -> bool {
+    run.hosts.get(index).is_some_and(|host| satisfies(&run.context, host, HAS_HOOK))
+}
+
+fn is_part_of(run: &Run<'_>, spec: &OperationSpec) -> bool {
+    run.policy.participation.is_some_and(|it| it.envelope().spec.command == spec.command)
+}
+
+/// Returns whether the run resets some nodes of a cluster whose applications are to keep serving. It
+/// ignores fences, so [`super::applies`] does not cover it.
+pub(crate) fn resets_some_nodes(run: &Run<'_>) -> bool {
+    is_part_of(run, OperationSpec::RESET)
+        && run.cluster.has_kubernetes()
+        && !run.context.options.ends_cluster
+}
+
+pub(super) fn index_of(run: &Run<'_>, node: &str) -> Option<usize> {
+    run.hosts.iter().position(|it| run.cluster.node_name(it.name()) == node)
+}
+
+/// Returns the options for the drain of a host with `vars`, unless they turn that off.
+pub fn drain_options(engine: &Engine, vars: &Vars) -> Option<DrainOptions> {
+    let setting = |expression| eval_host_var(engine, vars, expression);
+    let holds = |condition| engine.condition(condition, vars) == Ok(true);
+    holds("k3sup_setting('drain') | bool").then(|| DrainOptions {
+        timeout_ms: setting("k3sup_setting('drain_timeout')")
+            .and_then(|it| drain_timeout_ms(&it))
+            .unwrap_or_default(),
+        selector: setting("drain_selector").unwrap_or_default(),
+        force: holds("drain_force | default(false) | bool"),
+        grace_period: setting("drain_grace_period").and_then(|it| it.parse().ok()),
+        ..DrainOptions::default()
+    })
+}
+
+/// Returns the Node of `host`, with the options of its drain.
+pub(crate) fn maintenance(run: &Run<'_>, host: &HostRun) -> Maintenance {
+    let drain = drain_options(&run.context.engine, &host.fleet.vars);
+    Maintenance { node: run.cluster.node_name(host.name()).to_owned(), drain }
+}
+
+/// Returns the Node of the host at `index` with its obstacles, if it is drained. The drain itself reports
+/// an API that does not respond.
+async fn ask(run: &mut Run<'_>, index: usize) -> Option<(String, DrainObstacles)> {
+    let host = run.hosts.get(index).filter(|host| run.cluster.has_kubelet(host.name()))?;
+    let request = Some(maintenance(run, host)).filter(|it| it.drain.is_some())?;
+    let node = request.node.clone();
+    match api::ask(run, ApiQuery::DrainObstacles(request)).await {
+        Ok(ApiAnswer::DrainObstacles(obstacles)) => Some((node, obstacles)),
+        _ => None,
+    }
+}
+
+/// Notes the obstacles on the hosts at `indices`. With a hook, a check only warns of them.
+pub(crate) async fn find_obstacles(run: &mut Run<'_>, indices: &[usize]) {
+    for &index in indices {
+        let has_hook = has_hook(run, index);
+        if has_hook && !run.context.options.check {
+            continue;
+        }
+        let Some((node, DrainObstacles { mut lasting, host_paths, .. })) = ask(run, index).await
+        else {
+            continue;
+        };
+        lasting.extend(files_left_behind(run, &node, &host_paths).await);
+        for obstacle in lasting {
+            if has_hook {
+                run.context.warn(format!(
+                    "unless its `before` hook changes this, {node} cannot be drained: {obstacle}"
+                ));
+            } else {
+                run.policy.transactions.obstacles.push((node.clone(), obstacle));
+            }
+        }
+    }
+}
+
+/// Fails those of `jobs` that would leave files behind, and for which [`find_obstacles`] could not decide:
+/// the drains that follow a hook, and those of nodes that leave the cluster. Also names the labels that
+/// leave with such a node.
+pub(crate) async fn check_before_start(run: &mut Run<'_>, jobs: &mut [Job]) {
+    for item in jobs.iter_mut().filter_map(|job| job.items.first_mut()) {
+        let ItemStage::Planned(_, planned) = &item.stage else { continue };
+        let Some(Change::Kubernetes {
+            action: ApiAction::StartMaintenance(Maintenance { node, drain: Some(drain) }),
+            ..
+        }) = planned.plan.changes.first()
+        else {
+            continue;
+        };
+        let follows_hook = |index| !run.context.options.check && has_hook(run, index);
+        let index = index_of(run, node).filter(|index| drain.is_final || follows_hook(*index));
+        let Some(index) = index else { continue };
+        let Some((node, obstacles)) = ask(run, index).await else { continue };
+        if drain.is_final && !is_part_of(run, OperationSpec::REPLACE) {
+            warn_of_lost_labels(run, index, obstacles.needed_labels);
+        }
+        if let Some(obstacle) = files_left_behind(run, &node, &obstacles.host_paths).await.first() {
+            let message = format!("cannot drain {node}: {obstacle}. No pod was evicted");
+            item.stage = ItemStage::Ended(Box::new(ItemOutcome::failed(message)));
+        }
+    }
+}
+
+/// Names the `needed` labels of each workload that the inventory gives to no node.
+fn warn_of_lost_labels(
+    run: &mut Run<'_>,
+    index: usize,
+    needed: BTreeMap<String, BTreeMap<String, String>>,
+) {
+    let nodes = run.cluster.workloads.as_ref().map_or_default(|it| it.nodes.as_slice());
+    let Some(host) = run.hosts.get_mut(index) else { return };
+    for (workload, mut labels) in needed {
+        labels.retain(|key, value| nodes.iter().all(|it| it.labels.get(key) != Some(&*value)));
+        let labels: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        if !labels.is_empty() {
+            let warning = format!(
+                "{workload} needs a node with {}, which is lost with this one; add that to `node_labels` of the host that is to run it",
+                labels.join(", ")
+            );
+            host.warn_once(&run.context, &warning);
+        }
+    }
+}
+
+/// Fails if [`find_obstacles`] has noted any.
+pub(crate) fn refuse_obstacles(run: &mut Run<'_>) -> Result<(), Failure> {
+    let obstacles = std::mem::take(&mut run.policy.transactions.obstacles);
+    if obstacles.is_empty() {
+        return Ok(());
+    }
+    let (mut lines, mut steps, mut effects) = (Vec::new(), Vec::new(), Vec::new());
+    for (node, DrainObstacle { problem, step, forced_effect }) in obstacles {
+        lines.push(format!("{node}: {problem}"));
+        steps.extend(Some(step).filter(|it| !steps.contains(it)));
+        effects.extend(forced_effect.filter(|it| !effects.contains(it)));
+    }
+    let message = format!("these nodes cannot be drained\n{}", lines.join("\n"));
+    let repair = steps.into_iter().map(Remedy::manual).fold(Remedy::default(), Remedy::then);
+    let mut refusal = Refusal::new(run.context.masker.mask(&message), repair.then_again());
+    if !effects.is_empty() {
+        refusal = refusal.or(Remedy::again_with("`--drain-force`").to(&effects.join(" and ")));
+    }
+    let selector = "set `drain_selector` to a label selector that matches only the others";
+    Err(refusal
+        .or(Remedy::manual(selector).to("leave those pods out of the drain"))
+        .or(Remedy::again_with("`-e drain=false`")
+            .which("interrupts all pods of a host that reboots")
+            .to("skip the drains"))
+        .unchanged("no pod was evicted from these nodes")
+        .into())
+}
