@@ -47,7 +47,7 @@ pub(crate) struct Policy<'a> {
     /// The indices of the hosts that the current wave has found to be spare.
     pub(crate) spare_hosts: BTreeSet<usize>,
     pub(crate) transactions: Transactions,
-    pub(crate) token_policy: Option<&'a dyn TokenPolicy>,
+    pub(crate) tokens: Option<&'a dyn TokenPolicy>,
     /// The reasons why there is no bootstrap plan.
     pub(crate) bootstrap_obstacles: Vec<SafetyFinding>,
     /// The configuration that the playbook will write, by host.
@@ -95,7 +95,7 @@ pub(crate) async fn run<'a>(
 ) -> Result<RunSummary, Failure> {
     let playbooks = Playbooks::read(&mut job)?;
     let mut run = run_within(job, participation, sink)?;
-    (run.policy.listed_phases, run.policy.token_policy) = (phases, token_policy);
+    (run.policy.listed_phases, run.policy.tokens) = (phases, token_policy);
     run.execute(playbooks).await
 }
 
@@ -127,7 +127,7 @@ pub(crate) fn run_within<'a>(
         phases: BTreeSet::from([Phase::ObserveCluster]),
         spare_hosts: BTreeSet::new(),
         transactions: Transactions::default(),
-        token_policy: None,
+        tokens: None,
         bootstrap_obstacles: Vec::new(),
         planned_files: BTreeMap::new(),
     };

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 pub(crate) use conditions::ItemConditions;
 use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::plan::PlannedTask;
-use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::playbook::{SpannedText, VarLayer};
 use k3sup_rs_ansible::template::{ErrorKind, TemplateError, Var, Vars};
 use k3sup_rs_cluster::protocol::Change;

@@ -11,7 +11,6 @@ use futures::StreamExt;
 use k3sup_rs_ansible::plan::keywords;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Setting, VarLayer};
-use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_core::error::Failure;
 
 use self::lookahead::TaskPosition;
@@ -20,7 +19,6 @@ use super::perform::{execute_job, plan_job};
 use super::play::PlayState;
 use crate::event::Event;
 use crate::hooks::{Hooks, PlannedStep, Review};
-use crate::hosts::host::HostRun;
 use crate::hosts::invalidation::written_path;
 use crate::run::Run;
 use crate::variables::vars::{PlayVars, VarScope};

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use k3sup_rs_ansible::modules::{Wait, WaitCondition};
-use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json};

@@ -4,10 +4,7 @@
 use k3sup_rs_ansible::plan;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Playbook, VarLayer};
-use k3sup_rs_cluster::fence::FENCE_PATH;
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::Read;
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_ssh::RemoteError;
 
 use crate::event::{Event, Status, TaskResult};

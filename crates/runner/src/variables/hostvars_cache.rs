@@ -11,7 +11,6 @@ use std::sync::{Arc, OnceLock};
 use k3sup_rs_ansible::inventory::variables::GIVEN_FACTS;
 use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
-use k3sup_rs_cluster::layout::Role;
 use serde_json::{Value as Json, json};
 
 use crate::hooks::{HookVarSource, HookVars};

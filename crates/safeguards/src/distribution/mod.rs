@@ -12,17 +12,15 @@ pub(crate) use k3sup_rs_builtin::server_keys;
 use k3sup_rs_builtin::{BuiltInProvisioner, BuiltInReads};
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::{NodeReads, Provisioner, SHARED_FILES};
 use k3sup_rs_k3s::{K3sProvisioner, K3sReads};
 
-use crate::Run;
 use crate::address::NodeLocation;
 use crate::observe::ClusterRun as _;
 use crate::policy::new_run;
 use k3sup_rs_runner::Job;
 use k3sup_rs_runner::event::EventSink;
-use k3sup_rs_runner::files::library::{Library, LibraryFile};
 
 const ALL: [&dyn Provisioner; 2] = [&BuiltInProvisioner, &K3sProvisioner];
 

@@ -5,18 +5,15 @@
 
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
-use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_distribution::{Provisioner, RunHost, RunState};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_distribution::{RunHost, RunState};
 
+use crate::Run;
 use crate::observe::ClusterRun as _;
-use crate::phases::has_phase;
-use crate::{Phase, Run};
 use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::variables::vars::PlayVars;
 
 /// A run, as a distribution sees it.
 pub(crate) struct Provisioning<'r, 'a>(pub(crate) &'r mut Run<'a>);

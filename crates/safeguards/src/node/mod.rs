@@ -7,8 +7,6 @@ pub(crate) mod progress;
 pub(crate) mod readiness;
 mod requests;
 
-use std::time::Duration;
-
 use futures::future::LocalBoxFuture;
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::protocol::Read;

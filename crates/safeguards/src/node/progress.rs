@@ -1,6 +1,6 @@
 //! Tells the user what a long step is waiting for, and lets the user interrupt it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiQuery, Change, HostError, Read, ReadResult, ServiceAction,

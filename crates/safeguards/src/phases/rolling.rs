@@ -2,12 +2,8 @@
 //! hosts), and [`ServerCondition::rank`] decides which server is next.
 
 use k3sup_rs_cluster::health::HealthScope;
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::rolling;
 use k3sup_rs_cluster::rolling::ServerCondition;
-use k3sup_rs_cluster::safety::SafetyFinding;
-use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::advice::Refusal;
 use k3sup_rs_core::error::Failure;
 
 use crate::Run;
@@ -15,7 +11,6 @@ use crate::health::observe_health;
 use crate::observe::ClusterRun as _;
 use crate::phases::api_servers::guards_kubernetes;
 use crate::phases::{CLUSTER_STATE, add_phases};
-use k3sup_rs_runner::event::Event;
 
 /// Sorts the remaining hosts of a play. Before the first wave, also checks that the whole
 /// rollout is feasible.

@@ -10,7 +10,6 @@ use k3sup_rs_core::error::Failure;
 use crate::Run;
 use crate::observe::ClusterRun as _;
 use crate::phases::quorum::check_safety;
-use k3sup_rs_runner::context::RunContext;
 use k3sup_rs_runner::execution::job::Job;
 use k3sup_rs_runner::waiter::Waiter;
 

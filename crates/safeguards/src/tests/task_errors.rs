@@ -6,8 +6,6 @@ use super::*;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::Options;
 use k3sup_rs_runner::files::library::Library;
-use k3sup_rs_runner::hosts::fleet::Fleet;
-use k3sup_rs_runner::hosts::fleet::FleetHost;
 
 fn library(tasks: &str) -> Library {
     let text = format!("- hosts: all\n  gather_facts: false\n  tasks:\n  - {tasks}\n");

@@ -106,7 +106,7 @@ pub(crate) fn mask_tokens(run: &Run<'_>) -> Result<(), Failure> {
     if run.server_count == 0 || has_phase(run, Phase::ObserveCluster) {
         return Ok(());
     }
-    let mut passwords = run.policy.token_policy.map_or(Ok(Vec::new()), TokenPolicy::known)?;
+    let mut passwords = run.policy.tokens.map_or(Ok(Vec::new()), TokenPolicy::known)?;
     for host in &run.hosts {
         let Some(location) = run.cluster.locations.get(host.name()) else { continue };
         for path in [&stored_path(&location.layout), &location.layout.token_file] {
@@ -124,7 +124,7 @@ pub(crate) async fn choose_token(run: &mut Run<'_>, is_used: bool) -> Result<(),
     if run.server_count == 0 {
         return Ok(());
     }
-    let is_confirmed = if let Some(policy) = run.policy.token_policy {
+    let is_confirmed = if let Some(policy) = run.policy.tokens {
         let survey = survey_tokens(run, &policy.known()?).await;
         if survey.state == TokenState::NoCluster
             && !survey.has_external_datastore

@@ -6,7 +6,7 @@ use k3sup_rs_ansible::modules::{Wait, WaitCondition};
 use k3sup_rs_ansible::plan::{PlannedTask, conditions};
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::template::TemplateError;
-use k3sup_rs_cluster::protocol::{Change, HostErrorKind, ServiceAction};
+use k3sup_rs_cluster::protocol::{Change, HostErrorKind};
 use k3sup_rs_ssh::RemoteError;
 use serde_json::Value as Json;
 
