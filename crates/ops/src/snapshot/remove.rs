@@ -129,13 +129,20 @@ pub async fn prune(context: &Context, request: &PruneRequest) -> Result<RemoveOu
         verified.insert(index);
     };
     if selected.is_empty() {
-        return Ok(RemoveOutcome::NothingToRemove {
-            problems: failures::messages(&stores.problems),
-        });
+        return Ok(RemoveOutcome::NothingToRemove { problems: report_problems(context, &stores) });
     }
     OperationRequest::new(context, OperationSpec::PRUNE_SNAPSHOTS, &inventory)
         .run(async |operation| confirm_and_remove(operation, stores, &listed, selected).await)
         .await
+}
+
+/// Warns of the locations that could not be read, for an outcome that is no failure. Returns their errors.
+fn report_problems(context: &Context, stores: &SnapshotStores) -> Vec<String> {
+    let problems = failures::messages(&stores.problems);
+    for problem in BTreeSet::from_iter(&problems) {
+        context.warning(&format!("warning: further snapshots may be due for removal: {problem}"));
+    }
+    problems
 }
 
 /// Returns the index of the newest usable snapshot in `listed` that takes the place of `old`.
@@ -216,7 +223,7 @@ async fn confirm_and_remove(
     if check {
         return Ok(RemoveOutcome::Planned(SnapshotList {
             snapshots: selected,
-            problems: failures::messages(&stores.problems),
+            problems: report_problems(context, &stores),
         }));
     }
     let question = format!("Permanently remove {} snapshot files?", selected.len());

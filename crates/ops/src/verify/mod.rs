@@ -139,6 +139,7 @@ async fn run_drill(
 }
 
 /// Refuses a cluster without a quorum, on which the clients would wait for their first write.
+/// Servers that do not respond at all fail the drill later.
 async fn require_quorum(
     context: &Context,
     inventory: &Inventory,
@@ -146,7 +147,12 @@ async fn require_quorum(
 ) -> Result<(), Failure> {
     let mut waiter = Waiter::new("the servers", ELECTION_TIMEOUT, POLL_INTERVAL);
     let message = loop {
-        let view = server::current_view(context, inventory, connector).await?;
+        let active = server::find_active(inventory, connector).await;
+        let Some(server::ActiveServer { view, .. }) =
+            context.or_warn(active, "it is unknown whether the cluster has a quorum")
+        else {
+            return Ok(());
+        };
         let voters = view.members.iter().filter(|member| member.voter).count();
         let healthy = view.members.iter().filter(|member| member.voter && member.healthy).count();
         if voters == 0 || (view.leader_id.is_some() && healthy >= quorum::quorum(voters)) {
