@@ -106,7 +106,7 @@ pub(super) const OUTAGES: &[Refusal] = &[
         by_hand: None,
     },
     Refusal {
-        source: "safeguards/src/phases/rolling.rs",
+        source: "safeguards/src/observe.rs",
         provoke: |lab| stop(lab, &["server3"]),
         command: "restart --limit server1",
         message: "not safe",
