@@ -5,6 +5,7 @@ mod admission;
 mod control_node;
 mod data_formats;
 mod defrag;
+mod failed_reads;
 mod join;
 mod kubernetes;
 mod load_balancers;

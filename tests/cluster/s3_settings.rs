@@ -98,3 +98,18 @@ fn a_drill_of_k3s_needs_a_folder_of_its_own() {
     expect(&live, "snapshot save", 0, "saved");
     expect(&drill, "restore --snapshot latest -y", 6, "would delete its snapshots");
 }
+
+/// The fake's snapshots have no objects that can be read.
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn a_folder_of_k3s_is_not_taken_for_free_if_its_users_cannot_be_read() {
+    let s3 = MockS3::start(Quirks { unreadable: true, ..Quirks::default() });
+    let lab = k3s::lab(1, 0, &settings(&s3, "").replace("./", ""));
+    let unknown_owner = "it is unknown whether another cluster uses";
+    expect(&lab, "up", 0, unknown_owner);
+    expect(&lab, "snapshot save", 0, "saved");
+    expect(&lab, "snapshot fetch latest --from server1 --plain --file copy", 0, "verified");
+    expect(&lab, "reset -y", 0, "");
+    expect(&lab, "restore copy --check", 6, "the snapshot's servers cannot be read");
+    expect(&lab, "restore copy --check --allow-shared-folder", 7, unknown_owner);
+}

@@ -96,6 +96,8 @@ fn boot_without_data(servers: &[&'static str]) {
 
     boot_without_disks();
     assert_eq!(lab.run(["up", "-i", lab.inventory_path()]).status.code(), Some(6));
+    let saving = shown(&lab.run(["snapshot", "save", "-i", lab.inventory_path()]));
+    assert!(saving.contains("mount its disk") && !saving.contains("ever started"), "{saving}");
     let refusal = lab.refused("up", &[], 6);
     assert!(refusal.contains("run `k3sup-rs stop") && refusal.contains("`k3sup-rs start"));
     lab.operate_ok(&["stop"]);
