@@ -89,7 +89,7 @@ pub(super) fn case(command: &'static str) -> Case {
             Case { prepare: add_copies, ..quick(&[Store], "snapshot prune --name copy --keep 1") }
         }
         "volume backup" => quick(&[Kubernetes], command),
-        "volume restore" => quick(&[Kubernetes], "volume restore shop/data --overwrite"),
+        "volume restore" => quick(&[Kubernetes], "volume restore shop/data --overwrite --force"),
         _ => panic!("say how `{command}` runs with failed reads"),
     }
 }
