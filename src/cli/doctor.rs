@@ -1,7 +1,7 @@
 //! `k3sup-rs doctor`: diagnoses a running cluster and suggests likely causes and fixes.
 
-use k3sup_rs_cluster::checks::Severity;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Severity;
 use k3sup_rs_ops::preflight::{TOTAL_LOSS, doctor};
 
 use super::output::{self, Format};

@@ -2,8 +2,9 @@
 
 use std::io::IsTerminal as _;
 
-use k3sup_rs_cluster::checks::{Finding, exit_code};
+use k3sup_rs_cluster::checks::Finding;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::{Problem, exit_code};
 use k3sup_rs_ops::preflight::{PreflightRequest, preflight};
 use serde::Serialize;
 
@@ -71,15 +72,15 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
             }
         }
     }
-    let blocking: Vec<&Finding> =
-        findings.iter().filter(|finding| finding.stops(args.force)).collect();
+    let problems = findings.iter().map(|finding| &finding.problem);
+    let blocking: Vec<&Problem> = problems.filter(|problem| problem.stops(args.force)).collect();
     if blocking.is_empty() {
         return Ok(());
     }
     let message = format!("{} would stop `up`", report::checks::count(blocking.len(), "finding"));
-    let mut failure = Failure::new(exit_code(&blocking), message)
+    let mut failure = Failure::new(exit_code(blocking.iter().copied()), message)
         .hint("nothing was changed on any host; fix the problems above and check again");
-    if blocking.iter().all(|finding| finding.forceable) {
+    if blocking.iter().all(|problem| problem.is_forceable()) {
         failure = failure.hint("use `up --force` to continue anyway");
     }
     Err(failure)
@@ -96,6 +97,6 @@ struct Report<'a> {
 /// Prints the findings as JSON. With `force`, findings that `--force` overrides do not count
 /// against `ok`.
 pub(super) fn json(findings: &[Finding], force: bool) -> Result<(), Failure> {
-    let ok = !findings.iter().any(|finding| finding.stops(force));
+    let ok = !findings.iter().any(|finding| finding.problem.stops(force));
     output::json(&Report { ok, findings })
 }

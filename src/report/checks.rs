@@ -3,7 +3,8 @@
 
 use std::fmt::Write as _;
 
-use k3sup_rs_cluster::checks::{ACKNOWLEDGED, Check, Finding, Severity};
+use k3sup_rs_cluster::checks::{ACKNOWLEDGED, Finding};
+use k3sup_rs_core::problem::{Check, Severity};
 use k3sup_rs_terminal::table::{render, table_of};
 
 use super::style::{Paint, Style};
@@ -193,7 +194,9 @@ pub(crate) fn diagnosis(findings: &[Finding], style: Style) -> String {
     let unchecked: Vec<String> = findings
         .iter()
         .filter(|finding| finding.severity == Severity::Unknown)
-        .map(|finding| format!("not checked ({}): {}", finding.check.name(), finding.line()))
+        .map(|finding| {
+            format!("not checked ({}): {}", finding.check.name(), finding.problem.line())
+        })
         .collect();
     let mut sections = vec![problems(findings, style), unchecked.join("\n"), summary];
     sections.retain(|section| !section.is_empty());
@@ -207,6 +210,8 @@ pub(crate) fn count(number: usize, noun: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_core::problem::Problem;
+
     use super::*;
 
     fn finding(
@@ -216,17 +221,11 @@ mod tests {
         value: &str,
         message: &str,
     ) -> Finding {
-        Finding {
-            check,
-            host: host.map(str::to_owned),
-            severity,
-            value: value.to_owned(),
-            message: message.to_owned(),
-            why: check.why(),
-            action: (!message.is_empty()).then(|| "do this".to_owned()),
-            forceable: false,
-            fixable: false,
+        let mut problem = Problem::failure(check, value, message).rated(severity);
+        if !message.is_empty() {
+            problem = problem.advise("do this");
         }
+        Finding::new(host.into_iter().fold(problem, Problem::on), "")
     }
 
     fn findings() -> Vec<Finding> {

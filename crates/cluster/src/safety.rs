@@ -1,15 +1,13 @@
-//! Safety rules, and the findings that report their violation by a plan or a step. Performs no I/O.
-
-use std::fmt;
+//! Safety rules, which a plan or a step may violate. Performs no I/O.
 
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Problem, Severity};
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 
 use super::view::ClusterView;
 
 /// The safety rule that a finding refers to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SafetyRule {
     /// Hosts hold data of different clusters.
     TwoClusters,
@@ -38,12 +36,13 @@ pub enum SafetyRule {
 }
 
 impl SafetyRule {
-    /// Returns whether a finding of this rule stops the run. The other rules only warn.
-    pub const fn refuses(self) -> bool {
-        !matches!(
+    /// Reports a violation of the rule. Some rules only warn.
+    pub fn violated(self, message: impl Into<String>) -> Problem<Self> {
+        let only_warns = matches!(
             self,
             Self::EvenServers | Self::UnknownMember | Self::LeftOut | Self::SingleServer
-        )
+        );
+        Problem::of(self, if only_warns { Severity::Warning } else { Severity::Bad }, message)
     }
 
     /// Returns the rule's name, as printed and documented.
@@ -65,45 +64,14 @@ impl SafetyRule {
     }
 }
 
-/// The result of a failed safety check.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct SafetyFinding {
-    /// The rule.
-    pub rule: SafetyRule,
-    /// A description of the risk, with the voter counts and the hosts.
-    pub message: String,
-    /// Advice on making the operation safe.
-    pub hint: Option<String>,
-}
-
-impl SafetyFinding {
-    /// Creates a finding without a hint.
-    pub fn new(rule: SafetyRule, message: impl Into<String>) -> Self {
-        Self { rule, message: message.into(), hint: None }
-    }
-
-    /// Adds a hint.
-    pub fn hint(mut self, hint: impl Into<String>) -> Self {
-        self.hint = Some(hint.into());
-        self
-    }
-
-    /// Returns the hint as steps.
-    pub fn remedy(&self) -> Remedy {
-        let doctor = || Remedy::run("doctor").which("names the repair").then_again();
-        self.hint.as_deref().map_or_else(doctor, Remedy::from_hint)
-    }
-}
-
-impl fmt::Display for SafetyFinding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.rule.name(), self.message)
-    }
+/// Returns the message of `problem`, after the name of its rule.
+pub fn describe(problem: &Problem<SafetyRule>) -> String {
+    format!("{}: {}", problem.check.name(), problem.message)
 }
 
 /// Checks that the member of `node` can be stopped or restarted now without losing quorum. A single
 /// voter always can: there is no quorum to preserve, and a restart is the only way to change it.
-pub fn may_stop(view: &ClusterView, node: &str) -> Result<(), SafetyFinding> {
+pub fn may_stop(view: &ClusterView, node: &str) -> Result<(), Problem<SafetyRule>> {
     let voters: Vec<_> = view.members.iter().filter(|member| member.voter).collect();
     let healthy = voters.iter().filter(|member| member.healthy).count();
     let Some(member) = voters.iter().find(|member| node_of(&member.name) == node) else {
@@ -114,16 +82,14 @@ pub fn may_stop(view: &ClusterView, node: &str) -> Result<(), SafetyFinding> {
     }
     match fault_tolerance(voters.len(), healthy) {
         Some(1..) => Ok(()),
-        _ => Err(SafetyFinding::new(
-            SafetyRule::QuorumRisk,
-            format!(
+        _ => Err(SafetyRule::QuorumRisk
+            .violated(format!(
                 "stopping {node} would leave {} of {} voters, {} are needed",
                 healthy.saturating_sub(1),
                 voters.len(),
                 quorum(voters.len())
-            ),
-        )
-        .hint(Remedy::up().to("bring the other servers up first").then_again())),
+            ))
+            .advise(Remedy::up().to("bring the other servers up first").then_again())),
     }
 }
 
@@ -158,7 +124,7 @@ mod tests {
         assert_eq!(may_stop(&view(&[true, true, true]), "server1"), Ok(()));
         let finding = may_stop(&view(&[true, true, false]), "server1").unwrap_err();
         assert_eq!(
-            finding.to_string(),
+            describe(&finding),
             "quorum-risk: stopping server1 would leave 1 of 3 voters, 2 are needed"
         );
         assert_eq!(may_stop(&view(&[true, true, false]), "server3"), Ok(()), "it is down already");

@@ -22,8 +22,6 @@ enum Action {
     Command(String),
     /// The refused command, with these further options.
     Again(String),
-    /// A sentence from [`Remedy::from_hint`] that names commands in its own words.
-    Prose(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -33,6 +31,11 @@ struct Step {
 }
 
 impl Step {
+    /// Returns whether the step does without k3sup-rs. Another program's hint may name a command.
+    fn is_manual(&self) -> bool {
+        matches!(&self.action, Action::Manual(text) if !text.contains("`k3sup-rs "))
+    }
+
     fn is_up(&self) -> bool {
         matches!(&self.action, Action::Command(arguments) if arguments == "up")
     }
@@ -41,7 +44,7 @@ impl Step {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.action {
-            Action::Manual(text) | Action::Prose(text) => f.write_str(text),
+            Action::Manual(text) => f.write_str(text),
             Action::Command(arguments) => write!(f, "run `k3sup-rs {arguments}`"),
             Action::Again(options) if options.is_empty() => f.write_str("run the command again"),
             Action::Again(options) => write!(f, "add {options}"),
@@ -114,19 +117,6 @@ impl Remedy {
         Self::run("defrag").because("that compacts the store and clears the alarm")
     }
 
-    /// Takes over advice from a type that holds it as text.
-    pub fn from_hint(hint: &str) -> Self {
-        let step = |text: &str| {
-            let command = text.strip_circumfix("run `k3sup-rs ", '`');
-            match command {
-                Some(arguments) if !arguments.contains('`') => Self::run(arguments),
-                _ if text.contains("`k3sup-rs ") => Self::of(Action::Prose(text.to_owned())),
-                _ => Self::manual(text),
-            }
-        };
-        hint.split(THEN).map(step).fold(Self::default(), Self::then)
-    }
-
     /// Appends the steps and alternatives of `next`.
     pub fn then(mut self, next: Self) -> Self {
         if self.is_empty() {
@@ -192,7 +182,7 @@ impl Remedy {
 
     /// Adds `up` to a manual repair, because the node may have stopped or missed changes meanwhile.
     pub fn end_with_up(&mut self) {
-        if !self.is_empty() && self.steps.iter().all(|it| matches!(it.action, Action::Manual(_))) {
+        if !self.is_empty() && self.steps.iter().all(Step::is_manual) {
             self.steps.extend(Self::up().steps);
         }
     }
@@ -201,7 +191,8 @@ impl Remedy {
     pub fn replace_up(&mut self, other: &Self) {
         if let Some(index) = self.steps.iter().position(Step::is_up) {
             let steps = self.steps.drain(..index).collect();
-            *self = Self { steps, ..Self::default() }.then(other.clone());
+            let premise = self.premise.take().filter(|_| index > 0);
+            *self = Self { premise, steps, alternatives: Vec::new() }.then(other.clone());
         }
     }
 }
@@ -300,8 +291,9 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_keeps_its_steps() {
-        let remedy = Remedy::manual("mount it").then(Remedy::up()).then(Remedy::replace("s1"));
-        assert_eq!(Remedy::from_hint(&remedy.to_string()), remedy);
+    fn a_step_that_names_a_command_gets_no_up() {
+        let mut remedy = Remedy::manual("start it: `k3sup-rs lab start s1`");
+        remedy.end_with_up();
+        assert_eq!(remedy.to_string(), "start it: `k3sup-rs lab start s1`");
     }
 }

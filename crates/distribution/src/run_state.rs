@@ -1,8 +1,9 @@
 //! A distribution's access to a playbook run.
 
 use futures::future::LocalBoxFuture;
-use k3sup_rs_cluster::safety::SafetyFinding;
+use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_protocol::layout::{K3sNode, Layout, Role};
 use k3sup_rs_protocol::view::ClusterView;
 use k3sup_rs_protocol::{Facts, Read, ReadResult};
@@ -73,5 +74,5 @@ pub trait RunState {
     fn warn(&self, message: String);
 
     /// Reports `finding`, and returns the error that refuses the run.
-    fn refuse_run(&self, finding: SafetyFinding) -> Result<(), Failure>;
+    fn refuse_run(&self, finding: Problem<SafetyRule>) -> Result<(), Failure>;
 }

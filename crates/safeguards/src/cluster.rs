@@ -10,10 +10,11 @@ use k3sup_rs_cluster::bootstrap;
 use k3sup_rs_cluster::bootstrap::{Action, BootstrapPlan, Observation};
 use k3sup_rs_cluster::layout::{Distribution, Role, ServerComponents, external_installation};
 use k3sup_rs_cluster::protocol::{Facts, ReadResult};
-use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule};
+use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_cluster::view::{ClusterView, DiskView};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_core::pki::token::{AGENT_USER, Token, TokenError};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_distribution::settings::{
     configured_address, configured_api_vip, configured_server_address, configured_vip,
@@ -271,7 +272,10 @@ impl ClusterState {
 
     /// Decides each server's bootstrap action from the observed state. An unreachable server is
     /// never assumed to have no data (`trust_absent` is `false`).
-    pub(super) fn plan_bootstrap(&mut self, hosts: &[HostRun]) -> Result<(), Vec<SafetyFinding>> {
+    pub(super) fn plan_bootstrap(
+        &mut self,
+        hosts: &[HostRun],
+    ) -> Result<(), Vec<Problem<SafetyRule>>> {
         for host in hosts {
             let view = self.observe(host).and_then(|observation| observation.view);
             let view = view.filter(|view| view.ready);
@@ -314,7 +318,7 @@ impl ClusterState {
     }
 
     /// Reports a server whose data could not be read, and which must not be set up as a new one.
-    fn unreadable_disk(&self, host: &HostRun) -> Option<SafetyFinding> {
+    fn unreadable_disk(&self, host: &HostRun) -> Option<Problem<SafetyRule>> {
         let name = host.name();
         let is_server = host.fleet.role == Some(Role::Server) && !host.is_out;
         let read = self.locations.get(name).filter(|_| is_server)?.disk_read();
@@ -323,7 +327,7 @@ impl ClusterState {
         let hint = format!(
             "repair the data or, if the other servers have quorum, run `k3sup-rs replace {name}`"
         );
-        Some(SafetyFinding::new(SafetyRule::MayHaveData, message).hint(hint))
+        Some(SafetyRule::MayHaveData.violated(message).advise(hint))
     }
 
     fn observe(&self, host: &HostRun) -> Option<Observation> {

@@ -17,11 +17,12 @@ use k3sup_rs_cluster::fence::FENCE_PATH;
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::Read;
-use k3sup_rs_cluster::safety::SafetyFinding;
+use k3sup_rs_cluster::safety::{SafetyRule, describe};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::advice::Refusal;
 use k3sup_rs_core::error::ExitCode;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::Provisioner;
 use k3sup_rs_distribution::RunHost;
 use k3sup_rs_runner::event::Event;
@@ -54,10 +55,10 @@ pub(crate) trait ClusterRun {
     ///
     /// # Errors
     /// Returns an error if there are any findings.
-    fn refuse(&self, findings: &[SafetyFinding]) -> Result<(), Failure>;
+    fn refuse(&self, findings: &[Problem<SafetyRule>]) -> Result<(), Failure>;
 
     /// Reports `findings`. `refuses` says whether they end the run.
-    fn report_findings(&self, findings: &[SafetyFinding], refuses: bool);
+    fn report_findings(&self, findings: &[Problem<SafetyRule>], refuses: bool);
 
     /// Returns the distribution that this run provisions.
     fn provisioner(&self) -> &'static dyn Provisioner;
@@ -170,18 +171,18 @@ impl ClusterRun for Run<'_> {
         k3sup_rs_cluster::split_brain::best_view(views)
     }
 
-    fn refuse(&self, findings: &[SafetyFinding]) -> Result<(), Failure> {
+    fn refuse(&self, findings: &[Problem<SafetyRule>]) -> Result<(), Failure> {
         self.report_findings(findings, true);
         let Some(first) = findings.first() else { return Ok(()) };
-        let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
+        let lines: Vec<String> = findings.iter().map(describe).collect();
         let message = self.context.masker.mask(&format!("not safe: {}", lines.join("\n")));
-        Err(Refusal::new(message, first.remedy()).into())
+        Err(Refusal::new(message, first.remedy.clone()).into())
     }
 
-    fn report_findings(&self, findings: &[SafetyFinding], refuses: bool) {
+    fn report_findings(&self, findings: &[Problem<SafetyRule>], refuses: bool) {
         for finding in findings {
             let message = self.context.masker.mask(&finding.message);
-            let rule = finding.rule.name().to_owned();
+            let rule = finding.check.name().to_owned();
             self.context.emit(&Event::Safety { rule, message, refuses });
         }
     }

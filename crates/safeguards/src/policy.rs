@@ -8,8 +8,9 @@ use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{HostOrder, Play, Playbook};
 use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::safety::SafetyFinding;
+use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::risk::Risk;
 use serde_json::json;
 
@@ -49,7 +50,7 @@ pub(crate) struct Policy<'a> {
     pub(crate) transactions: Transactions,
     pub(crate) tokens: Option<&'a dyn TokenPolicy>,
     /// The reasons why there is no bootstrap plan.
-    pub(crate) bootstrap_obstacles: Vec<SafetyFinding>,
+    pub(crate) bootstrap_obstacles: Vec<Problem<SafetyRule>>,
     /// The configuration that the playbook will write, by host.
     pub(crate) planned_files: BTreeMap<String, HostFiles>,
 }

@@ -8,11 +8,12 @@
 use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::checks;
-use k3sup_rs_cluster::checks::{Check, ClusterFacts, Finding, Severity};
+use k3sup_rs_cluster::checks::ClusterFacts;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{ProbeOutcome, ReadResult};
 use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::{Check, Problem, Severity, Subject};
 
 use super::address::NodeLocation;
 use super::survey::SurveyDepth;
@@ -42,7 +43,6 @@ pub enum SurveyPurpose {
 
 /// Surveys all hosts of a job in full, without changing anything, and returns the findings about
 /// them and the cluster. Servers outside `--limit` are only queried for the cluster's state.
-/// `inventory` is the inventory's path, used in suggested commands.
 ///
 /// # Errors
 /// Returns an error if the inventory or the token is invalid. Unreachable hosts are reported as
@@ -50,9 +50,9 @@ pub enum SurveyPurpose {
 pub async fn examine(
     job: Job<'_>,
     purpose: SurveyPurpose,
-    inventory: &str,
+
     sink: &mut dyn EventSink,
-) -> Result<(ClusterFacts, Vec<Finding>), Failure> {
+) -> Result<(ClusterFacts, Vec<Problem>), Failure> {
     let mut run = new_run(job, sink)?;
     let empty_playbook = Playbook { file: String::new(), plays: Vec::new() };
     run.gather(&empty_playbook).await?;
@@ -78,17 +78,12 @@ pub async fn examine(
     let inspections = inspect_hosts(&mut run, &depths).await;
     let mut cluster_facts = survey(&mut run, &depths).await;
     cluster_facts.safety = safety;
-    inventory.clone_into(&mut cluster_facts.inventory);
+
     let mut findings = match purpose {
         SurveyPurpose::Preflight => {
             ignore_managed_firewalls(&mut cluster_facts, &inspections);
-            [
-                checks::preflight_with(&cluster_facts, &inspections),
-                token_findings,
-                virtual_ip,
-                notices,
-            ]
-            .concat()
+            [checks::preflight(&cluster_facts, &inspections), token_findings, virtual_ip, notices]
+                .concat()
         }
         SurveyPurpose::Doctor => {
             let health = kubernetes_health(&mut run, &cluster_facts).await;
@@ -97,8 +92,8 @@ pub async fn examine(
             checks::diagnose(&cluster_facts, &inspections, causes, &health)
         }
     };
-    let is_within_limit = |name: &String| run.limit.contains(name);
-    findings.retain(|finding| finding.host.as_ref().is_none_or(is_within_limit));
+    let is_within_limit = |name: &str| run.limit.contains(name);
+    findings.retain(|finding| finding.host().is_none_or(is_within_limit));
     // The other checks take the inventory at its word, so their advice could do harm.
     if !conflicts.is_empty() {
         findings.retain(|it| it.severity < Severity::Warning || it.check == Check::Reach);
@@ -149,12 +144,12 @@ pub(super) async fn check_release_requirements(run: &mut Run<'_>) -> Result<(), 
         };
         Some(checks::requirements::check(&ClusterFacts::default(), &host, kubelet))
     };
-    let mut findings: Vec<Finding> = run.hosts.iter().filter_map(check).flatten().collect();
+    let mut findings: Vec<Problem> = run.hosts.iter().filter_map(check).flatten().collect();
     // `upgrade` has no `--force`.
     for finding in &mut findings {
-        finding.forceable &= has_preflight;
+        finding.waiver.take_if(|_| !has_preflight);
     }
-    enforce_findings(&run.context, &findings)
+    enforce_findings(&run.context, findings)
 }
 
 /// Checks the hosts on which a node will be started.
@@ -181,7 +176,7 @@ pub(super) async fn preflight(run: &mut Run<'_>) -> Result<(), Failure> {
     let is_lab = cluster_facts.hosts.iter().any(checks::HostObservation::is_lab);
     let capacity_checks = [Check::Processors, Check::Memory, Check::Disk];
     let has_move = run.hosts.iter().any(|host| moves_by_choice(run, host));
-    let is_relevant = |finding: &Finding| match &finding.host {
+    let is_relevant = |finding: &Problem| match finding.host() {
         // The other hosts find out that they cannot reach a new address.
         _ if has_move && finding.check == Check::Network => true,
         _ if is_lab
@@ -191,14 +186,12 @@ pub(super) async fn preflight(run: &mut Run<'_>) -> Result<(), Failure> {
             false
         }
         // Problems on other hosts are no reason not to bring up these.
-        Some(host) => surveyed.contains(&host.as_str()) && finding.check != Check::Reach,
+        Some(host) => surveyed.contains(&host) && finding.check != Check::Reach,
         None => finding.check == Check::Settings,
     };
-    let findings: Vec<Finding> = checks::preflight_with(&cluster_facts, &inspections)
-        .into_iter()
-        .filter(is_relevant)
-        .collect();
-    enforce_findings(&run.context, &findings)
+    let findings: Vec<Problem> =
+        checks::preflight(&cluster_facts, &inspections).into_iter().filter(is_relevant).collect();
+    enforce_findings(&run.context, findings)
 }
 
 /// Warns about snapshots that were not taken or are missing from their destination.
@@ -210,28 +203,27 @@ pub(super) fn warn_about_snapshots(run: &Run<'_>) {
 }
 
 /// Warns about tolerable findings and fails on the rest.
-fn enforce_findings(context: &RunContext<'_>, findings: &[Finding]) -> Result<(), Failure> {
+fn enforce_findings(context: &RunContext<'_>, findings: Vec<Problem>) -> Result<(), Failure> {
     let force = context.options.force;
-    let (blocking, rest): (Vec<&Finding>, Vec<&Finding>) =
-        findings.iter().partition(|finding| finding.stops(force));
-    let warnings = rest.into_iter().filter(|finding| finding.severity >= Severity::Warning);
-    for line in merged_lines(warnings) {
+    let is_warning =
+        |finding: &&Problem| finding.severity >= Severity::Warning && !finding.stops(force);
+    for line in merged_lines(findings.iter().filter(is_warning)) {
         context.warn(line);
     }
-    if blocking.is_empty() { Ok(()) } else { Err(checks::refusal(&blocking)) }
+    checks::refuse_start(findings, force)
 }
 
 /// Returns one line for each message, with all the hosts to which it applies.
-fn merged_lines<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<String> {
-    let mut merged: Vec<Finding> = Vec::new();
+fn merged_lines<'a>(findings: impl Iterator<Item = &'a Problem>) -> Vec<String> {
+    let mut merged: Vec<Problem> = Vec::new();
     for finding in findings {
-        let earlier = merged.iter_mut().find(|it| it.message == finding.message);
-        match earlier.and_then(|it| it.host.as_mut()).zip(finding.host.as_deref()) {
-            Some((hosts, host)) => hosts.extend([", ", host]),
-            None => merged.push(finding.clone()),
+        let earlier = merged.iter_mut().find(|earlier| earlier.message == finding.message);
+        match (earlier.map(|earlier| &mut earlier.subject), finding.host()) {
+            (Some(Subject::Host(hosts)), Some(host)) => hosts.extend([", ", host]),
+            _ => merged.push(finding.clone()),
         }
     }
-    merged.iter().map(Finding::line).collect()
+    merged.iter().map(Problem::line).collect()
 }
 
 /// Returns how thoroughly `host` is surveyed.
@@ -282,19 +274,13 @@ mod tests {
 
     #[test]
     fn hosts_with_the_same_warning_share_a_line() {
-        let finding = |(host, message): (Option<&str>, &str)| Finding {
-            check: Check::Disk,
-            host: host.map(String::from),
-            severity: Severity::Warning,
-            value: String::new(),
-            message: message.to_owned(),
-            why: "",
-            action: None,
-            forceable: false,
-            fixable: false,
-        };
-        let findings =
-            [(Some("a"), "slow"), (Some("a"), "full"), (Some("b"), "slow"), (None, "even")];
-        assert_eq!(merged_lines(findings.map(finding).iter()), ["a, b: slow", "a: full", "even"]);
+        let warning = |message: &str| Problem::warning(Check::Disk, "", message);
+        let findings = [
+            warning("slow").on("a"),
+            warning("full").on("a"),
+            warning("slow").on("b"),
+            warning("even"),
+        ];
+        assert_eq!(merged_lines(findings.iter()), ["a, b: slow", "a: full", "even"]);
     }
 }

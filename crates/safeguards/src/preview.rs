@@ -17,6 +17,7 @@ use k3sup_rs_ansible::inventory::{can_name_node, is_named_by_hostname};
 use k3sup_rs_ansible::template::{Engine, Reference, Syntax, Var, Vars};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult};
+use k3sup_rs_cluster::safety::describe;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::settings::{eval_host_var, host_address};
@@ -118,7 +119,7 @@ fn render_preview(run: &mut Run<'_>, request: PreviewRequest<'_>) -> Result<Prev
         prepare_only(run, index)?;
     }
     run.cluster.plan_bootstrap(&run.hosts).map_err(|findings| {
-        let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
+        let lines: Vec<String> = findings.iter().map(describe).collect();
         bad_input(lines.join("\n"))
     })?;
     if references.iter().any(|it| matches!(it, Reference::Variable(name, _) if name == NODE_NAME)) {

@@ -35,8 +35,6 @@ use Reason::{
 /// The other refusals of each file below `crates`, in the order of the source.
 const OTHERS: &[(&str, &[Reason])] = &[
     ("builtin/src/kubernetes/versions.rs", &[NeedsPods]),
-    ("cluster/src/addresses/mod.rs", &[NeedsAnotherCluster]),
-    ("cluster/src/checks/finding.rs", &[FollowedIn("run_all_advice")]),
     ("k3s/src/prepare/cgroups.rs", &[NeedsK3s]),
     ("k3s/src/prepare/versions.rs", &[NeedsK3s]),
     ("node/src/etcd/data.rs", &[OfTheDaemon]),
@@ -172,12 +170,8 @@ const OTHERS: &[(&str, &[Reason])] = &[
 const DAEMONS: &str = "node/";
 
 /// The files that name the exit code in order to define it for a `Refusal` or a finding.
-const DEFINITIONS: [&str; 4] = [
-    "core/src/advice.rs",
-    "core/src/problem.rs",
-    "core/src/problem/stop.rs",
-    "cluster/src/checks/finding.rs",
-];
+const DEFINITIONS: [&str; 3] =
+    ["core/src/advice.rs", "core/src/problem.rs", "core/src/problem/stop.rs"];
 
 /// Returns the text of the Rust files below `directory`, by their paths in it.
 pub(super) fn sources(directory: &str) -> BTreeMap<String, String> {

@@ -91,6 +91,10 @@ const FILES: &[(&str, Coverage)] = &[
         FollowedIn("a_snapshot_from_before_a_rotation_elsewhere_is_superseded"),
     ),
     ("ops/src/preflight/mod.rs", Repeats),
+    (
+        "ops/src/preflight/total_loss.rs",
+        FollowedIn("a_snapshot_from_before_a_rotation_elsewhere_is_superseded"),
+    ),
     ("safeguards/src/envelope/identity/discrepancy.rs", NeedsDecision),
     (
         "safeguards/src/envelope/unfinished.rs",
@@ -99,24 +103,14 @@ const FILES: &[(&str, Coverage)] = &[
     ("safeguards/src/token/mod.rs", Faults(&["token-wrong", "inventory-wrong-token"])),
 ];
 
-/// The ways to create a finding. Other crates than `cluster` have no constructor, and set each field.
-const CONSTRUCTORS: [&str; 5] = [
-    "Finding::warning(",
-    "Finding::failure(",
-    "Assessment::warning(",
-    "Assessment::bad(",
-    "fixable: false,",
-];
-
-/// The files that implement those constructors.
-const DEFINITIONS: [&str; 2] = ["cluster/src/checks/finding.rs", "cluster/src/health/advice.rs"];
+/// The ways to create a problem that `doctor` reports.
+const CONSTRUCTORS: [&str; 4] =
+    ["Problem::warning(", "Problem::failure(", "warning(Aspect::", "bad(Aspect::"];
 
 #[test]
 fn the_advice_of_every_file_of_findings_is_followed_or_has_a_reason() {
     let mut files = product();
-    files.retain(|file, code| {
-        CONSTRUCTORS.iter().any(|it| code.contains(it)) && !DEFINITIONS.contains(&file.as_str())
-    });
+    files.retain(|_, code| CONSTRUCTORS.iter().any(|it| code.contains(it)));
     let faults = sources("tests/hosts/chaos/faults").into_values().collect::<String>();
     let tests = sources("tests").into_values().collect::<String>();
     let mut problems = Vec::new();

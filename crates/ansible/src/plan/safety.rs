@@ -3,7 +3,8 @@
 //! The check is inherently racy, because a server may fail a moment later. It is repeated before
 //! each step with a fresh view of the cluster.
 
-use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule, may_stop, node_of};
+use k3sup_rs_cluster::safety::{SafetyRule, may_stop, node_of};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::quorum::quorum;
 use k3sup_rs_protocol::view::ClusterView;
 use k3sup_rs_protocol::{Change, ServiceAction};
@@ -48,7 +49,10 @@ impl QuorumHazard {
 /// Checks whether all `hazards`, each paired with a server name, may happen at once. `view` is the
 /// cluster as a live member sees it, or `None` if no member responds, in which case there is no
 /// quorum to lose.
-pub fn check(hazards: &[(&str, QuorumHazard)], view: Option<&ClusterView>) -> Vec<SafetyFinding> {
+pub fn check(
+    hazards: &[(&str, QuorumHazard)],
+    view: Option<&ClusterView>,
+) -> Vec<Problem<SafetyRule>> {
     let Some(view) = view else { return Vec::new() };
     let mut findings = Vec::new();
     let mut stops: Vec<&str> = hazards
@@ -82,7 +86,7 @@ fn healthy_voters(view: &ClusterView) -> (usize, Vec<&str>) {
     (voters.len(), healthy.map(|member| node_of(&member.name)).collect())
 }
 
-fn check_simultaneous_stops(view: &ClusterView, nodes: &[&str]) -> Option<SafetyFinding> {
+fn check_simultaneous_stops(view: &ClusterView, nodes: &[&str]) -> Option<Problem<SafetyRule>> {
     let (voters, healthy) = healthy_voters(view);
     let stopped: Vec<&str> = nodes.iter().copied().filter(|node| healthy.contains(node)).collect();
     let remaining = healthy.len().saturating_sub(stopped.len());
@@ -94,10 +98,10 @@ fn check_simultaneous_stops(view: &ClusterView, nodes: &[&str]) -> Option<Safety
         stopped.join(", "),
         quorum(voters)
     );
-    Some(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint("set `serial: 1` on the play"))
+    Some(SafetyRule::QuorumRisk.violated(message).advise("set `serial: 1` on the play"))
 }
 
-fn check_removal(view: &ClusterView, member_id: &str) -> Option<SafetyFinding> {
+fn check_removal(view: &ClusterView, member_id: &str) -> Option<Problem<SafetyRule>> {
     let member = view.members.iter().find(|member| member.id == member_id)?;
     if !member.voter {
         return None;
@@ -115,7 +119,8 @@ fn check_removal(view: &ClusterView, member_id: &str) -> Option<SafetyFinding> {
         voters.saturating_sub(1)
     );
     Some(
-        SafetyFinding::new(SafetyRule::QuorumRisk, message)
-            .hint("bring the other servers up first: `k3sup-rs status` shows which are down"),
+        SafetyRule::QuorumRisk
+            .violated(message)
+            .advise("bring the other servers up first: `k3sup-rs status` shows which are down"),
     )
 }

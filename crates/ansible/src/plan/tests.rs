@@ -70,7 +70,7 @@ fn one_server_at_a_time_may_stop() {
     assert!(check(&stop(&["s0"]), Some(&all)).is_empty());
     let findings = check(&stop(&["s0", "s1"]), Some(&all));
     assert_eq!(
-        findings[0].to_string(),
+        k3sup_rs_cluster::safety::describe(&findings[0]),
         "quorum-risk: stopping s0, s1 at once would leave 1 of 3 voters, 2 are needed"
     );
     assert_eq!(check(&stop(&["s0"]), Some(&view([true, true, false]))).len(), 1);

@@ -6,8 +6,9 @@ mod tests;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::{self, Problem, Severity, Subject};
 use k3sup_rs_core::quorum::quorum;
 pub use k3sup_rs_protocol::installed_node::{InstalledNode, first_address};
 
@@ -76,13 +77,9 @@ impl fmt::Display for AddressChange {
     }
 }
 
-/// The kind of an [`Obstacle`].
+/// The kind of an [`Problem<ObstacleKind>`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObstacleKind {
-    /// No longer reported: the comparison of identities finds a machine with another node.
-    OtherNode,
-    /// No longer reported: the same comparison finds a node that runs on another machine.
-    RunsElsewhere,
     /// The machine does not have the node's address.
     MissingAddress,
     /// Too few members keep their addresses to admit the others again.
@@ -91,25 +88,14 @@ pub enum ObstacleKind {
     AmbiguousAddress,
 }
 
-/// A reason not to change a host.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Obstacle {
-    /// The kind.
-    pub kind: ObstacleKind,
-    /// The name in the inventory.
-    pub host: String,
-    /// What is wrong.
-    pub message: String,
-    /// What to do.
-    pub hint: String,
-}
-
-/// Fails with all `obstacles`, if there are any.
-pub fn refuse(obstacles: &[&Obstacle]) -> Result<(), Failure> {
-    let mut remedies = obstacles.iter().map(|it| Remedy::from_hint(&it.hint));
-    let Some(first) = remedies.next() else { return Ok(()) };
-    let messages: Vec<&str> = obstacles.iter().map(|it| it.message.as_str()).collect();
-    Err(remedies.fold(Refusal::new(messages.join("\n"), first), Refusal::or).into())
+/// Fails with all `obstacles`, if there are any. Their messages name the hosts.
+pub fn refuse<'a>(
+    obstacles: impl Iterator<Item = &'a Problem<ObstacleKind>>,
+) -> Result<(), Failure> {
+    problem::refuse(obstacles.cloned().map(|mut obstacle| {
+        obstacle.subject = Subject::Cluster;
+        obstacle
+    }))
 }
 
 /// The differences between the inventory's addresses and the cluster's.
@@ -118,7 +104,7 @@ pub struct AddressPlan {
     /// The nodes that get another address.
     pub changes: Vec<AddressChange>,
     /// The reasons not to continue.
-    pub obstacles: Vec<Obstacle>,
+    pub obstacles: Vec<Problem<ObstacleKind>>,
 }
 
 impl AddressPlan {
@@ -148,7 +134,7 @@ impl AddressPlan {
 
     /// Returns whether only a cluster reset can move the servers.
     pub fn needs_reset(&self) -> bool {
-        self.obstacles.iter().any(|obstacle| obstacle.kind == ObstacleKind::NeedsReset)
+        self.obstacles.iter().any(|obstacle| obstacle.check == ObstacleKind::NeedsReset)
     }
 
     /// Replaces members only if the others are a quorum.
@@ -160,7 +146,7 @@ impl AddressPlan {
         if staying >= quorum(voters) {
             return;
         }
-        let hint = if staying + cluster.unreachable_servers >= quorum(voters) {
+        let remedy = if staying + cluster.unreachable_servers >= quorum(voters) {
             Remedy::manual("switch the other servers on").then(Remedy::up())
         } else {
             Remedy::run("recover")
@@ -168,15 +154,12 @@ impl AddressPlan {
         };
         for change in &mut self.changes {
             if change.replaced_member.take().is_some() {
-                self.obstacles.push(Obstacle {
-                    kind: ObstacleKind::NeedsReset,
-                    host: change.host.clone(),
-                    message: format!(
-                        "{change}, but it cannot join again: {staying} of {voters} etcd members \
-                         are reachable at their old addresses, which is not a quorum"
-                    ),
-                    hint: hint.to_string(),
-                });
+                let message = format!(
+                    "{change}, but it cannot join again: {staying} of {voters} etcd members \
+                     are reachable at their old addresses, which is not a quorum"
+                );
+                let obstacle = Problem::of(ObstacleKind::NeedsReset, Severity::Bad, message);
+                self.obstacles.push(obstacle.on(&change.host).advise(remedy.clone()));
             }
         }
     }
@@ -209,11 +192,16 @@ impl NodeAddresses {
         self.installed.as_ref()?.address.filter(|address| *address != desired)
     }
 
-    fn obstacle(&self, kind: ObstacleKind, message: String, hint: String) -> Obstacle {
-        Obstacle { kind, host: self.host.clone(), message, hint }
+    fn obstacle(
+        &self,
+        kind: ObstacleKind,
+        message: String,
+        remedy: Remedy,
+    ) -> Problem<ObstacleKind> {
+        Problem::of(kind, Severity::Bad, message).on(&self.host).advise(remedy)
     }
 
-    fn missing_address(&self) -> Option<Obstacle> {
+    fn missing_address(&self) -> Option<Problem<ObstacleKind>> {
         let installed = self.installed.as_ref()?;
         let (address, place) = match installed.unmanaged_address {
             Some(address) => (address, "node-ip in the settings of its K3s"),
@@ -226,24 +214,27 @@ impl NodeAddresses {
         }
         let host = &self.host;
         let actual: Vec<String> = self.on_host.iter().map(IpAddr::to_string).collect();
-        Some(self.obstacle(
-            ObstacleKind::MissingAddress,
-            format!(
-                "{host} does not have its node's address {address}, only {}",
-                actual.join(", ")
+        Some(
+            self.obstacle(
+                ObstacleKind::MissingAddress,
+                format!(
+                    "{host} does not have its node's address {address}, only {}",
+                    actual.join(", ")
+                ),
+                Remedy::manual(format!("give {host} that address, or correct {place}"))
+                    .then(Remedy::up()),
             ),
-            format!("give {host} that address, or correct {place}; then run `k3sup-rs up`"),
-        ))
+        )
     }
 
     /// A Wi-Fi, a modem or a VPN can take the default route. That is no request to move the node.
-    fn ambiguous_address(&self) -> Option<Obstacle> {
+    fn ambiguous_address(&self) -> Option<Problem<ObstacleKind>> {
         let current = self.outdated_address().filter(|it| self.on_host.contains(it))?;
         let (host, other) = (&self.host, self.desired.filter(|_| self.is_inferred)?);
         Some(self.obstacle(
             ObstacleKind::AmbiguousAddress,
             format!("the node of {host} has the address {current}, but its default route has changed or is missing, so it would now get {other}"),
-            format!("set `node_ip: {current}` for {host} to keep the address, or `node_ip: {other}` to move the node"),
+            Remedy::manual(format!("set `node_ip: {current}` for {host} to keep the address, or `node_ip: {other}` to move the node")),
         ))
     }
 

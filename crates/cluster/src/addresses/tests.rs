@@ -24,7 +24,7 @@ fn plan(node: NodeAddresses, view: Option<&ClusterView>) -> AddressPlan {
 }
 
 fn kinds(plan: &AddressPlan) -> Vec<ObstacleKind> {
-    plan.obstacles.iter().map(|obstacle| obstacle.kind).collect()
+    plan.obstacles.iter().map(|obstacle| obstacle.check).collect()
 }
 
 fn view_of_s1(octet: u8, healthy: bool) -> ClusterView {
@@ -84,7 +84,12 @@ fn fixed_members_are_replaced_only_while_the_others_are_a_quorum() {
     assert_eq!(minority.changes[0].replaced_member.as_deref(), Some("s1-00000001"));
     let majority = plan(&[server(1, 2), server(2, 1), server(3, 3)], 0);
     assert!(majority.changes.iter().all(|change| change.replaced_member.is_none()));
-    assert!(majority.obstacles[0].hint.contains("`k3sup-rs recover`"));
-    assert!(plan(&[server(1, 9), server(2, 2)], 1).obstacles[0].hint.starts_with("switch"));
+    assert!(majority.obstacles[0].remedy.to_string().contains("`k3sup-rs recover`"));
+    assert!(
+        plan(&[server(1, 9), server(2, 2)], 1).obstacles[0]
+            .remedy
+            .to_string()
+            .starts_with("switch")
+    );
     assert!(plan(&[server(1, 9)], 0).needs_reset());
 }

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::quorum::quorum;
 
 use super::{Action, BootstrapPlan, Observation, Step};
-use crate::safety::{SafetyFinding, SafetyRule, node_of};
+use crate::safety::{SafetyRule, node_of};
 use crate::split_brain::have_disjoint_members;
 use crate::view::{ClusterView, Datastore, DiskView};
 
@@ -18,13 +19,13 @@ use crate::view::{ClusterView, Datastore, DiskView};
 pub(super) fn decide_members(
     servers: &[Observation],
     trust_absent: bool,
-) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
+) -> Result<BootstrapPlan, Vec<Problem<SafetyRule>>> {
     let checks = [
         check_single_cluster(servers).or_else(|| check_single_store(servers)),
         check_single_ca(servers),
         check_no_dqlite(servers),
     ];
-    let refusals: Vec<SafetyFinding> = checks.into_iter().flatten().collect();
+    let refusals: Vec<Problem<SafetyRule>> = checks.into_iter().flatten().collect();
     if !refusals.is_empty() {
         return Err(refusals);
     }
@@ -52,7 +53,7 @@ fn cluster_id(servers: &[Observation]) -> Option<String> {
     servers.iter().find_map(cluster_of).map(str::to_owned)
 }
 
-fn check_single_cluster(servers: &[Observation]) -> Option<SafetyFinding> {
+fn check_single_cluster(servers: &[Observation]) -> Option<Problem<SafetyRule>> {
     let ids: BTreeSet<&str> = servers.iter().filter_map(cluster_of).collect();
     if ids.len() < 2 {
         return None;
@@ -72,10 +73,10 @@ fn check_single_cluster(servers: &[Observation]) -> Option<SafetyFinding> {
         Remedy::run(&format!("reset --limit {}", names.join(",")))
             .when(&format!("the data of cluster {id} is not needed"))
     });
-    Some(SafetyFinding::new(SafetyRule::TwoClusters, message).hint(erase.fold(keep, Remedy::or)))
+    Some(SafetyRule::TwoClusters.violated(message).advise(erase.fold(keep, Remedy::or)))
 }
 
-fn check_single_store(servers: &[Observation]) -> Option<SafetyFinding> {
+fn check_single_store(servers: &[Observation]) -> Option<Problem<SafetyRule>> {
     let main_view = best_view(servers)?;
     let is_apart = |server: &&Observation| {
         server.view.as_ref().is_some_and(|view| have_disjoint_members(view, main_view))
@@ -86,10 +87,10 @@ fn check_single_store(servers: &[Observation]) -> Option<SafetyFinding> {
     let remedy = Remedy::manual("use kubectl on each server to find which one has your data").then(
         Remedy::replace(name).which("moves that server's data aside and joins it to the others"),
     );
-    Some(SafetyFinding::new(SafetyRule::TwoClusters, message).hint(remedy))
+    Some(SafetyRule::TwoClusters.violated(message).advise(remedy))
 }
 
-pub(super) fn check_single_ca(servers: &[Observation]) -> Option<SafetyFinding> {
+pub(super) fn check_single_ca(servers: &[Observation]) -> Option<Problem<SafetyRule>> {
     let hash = |server: &Observation| {
         let live = server.view.as_ref().map(|view| view.ca_hash.clone());
         live.filter(|hash| !hash.is_empty()).or_else(|| member_data(server)?.ca_hash.clone())
@@ -103,12 +104,12 @@ pub(super) fn check_single_ca(servers: &[Observation]) -> Option<SafetyFinding> 
         "compare server/tls/server-ca.crt in the servers' data directories, and give the server \
          that differs the CAs of the others",
     );
-    Some(SafetyFinding::new(SafetyRule::DifferentCa, message).hint(remedy))
+    Some(SafetyRule::DifferentCa.violated(message).advise(remedy))
 }
 
 /// Refuses Dqlite data. K3s used Dqlite before 1.19, and no later release can read it (see the K3s
 /// documentation on embedded etcd).
-pub(super) fn check_no_dqlite(servers: &[Observation]) -> Option<SafetyFinding> {
+pub(super) fn check_no_dqlite(servers: &[Observation]) -> Option<Problem<SafetyRule>> {
     let has_dqlite = |server: &&Observation| {
         server.disk.as_ref().is_some_and(|disk| disk.datastore == Datastore::Dqlite)
     };
@@ -124,7 +125,7 @@ pub(super) fn check_no_dqlite(servers: &[Observation]) -> Option<SafetyFinding> 
         .then(Remedy::manual("move server/db aside in the data directory"))
         .then(Remedy::up())
         .then(Remedy::manual("apply the objects to the new cluster"));
-    Some(SafetyFinding::new(SafetyRule::UnsupportedData, message).hint(remedy))
+    Some(SafetyRule::UnsupportedData.violated(message).advise(remedy))
 }
 
 /// Plans a new cluster when no server has data: the first server initializes it, and the others
@@ -132,7 +133,7 @@ pub(super) fn check_no_dqlite(servers: &[Observation]) -> Option<SafetyFinding> 
 fn plan_new_cluster(
     servers: &[Observation],
     trust_absent: bool,
-) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
+) -> Result<BootstrapPlan, Vec<Problem<SafetyRule>>> {
     let unreachable: Vec<&Observation> =
         servers.iter().filter(|server| !server.reachable).collect();
     if !unreachable.is_empty() && !trust_absent {
@@ -141,7 +142,7 @@ fn plan_new_cluster(
                  cluster's data",
             join_names(unreachable.iter().copied())
         );
-        return Err(vec![SafetyFinding::new(SafetyRule::MayHaveData, message).hint(
+        return Err(vec![SafetyRule::MayHaveData.violated(message).advise(
             "make the server reachable, or remove it from the inventory if it was never \
                  part of the cluster",
         )]);
@@ -166,7 +167,7 @@ fn plan_new_cluster(
 
 /// Refuses a server that was removed from a cluster to which none of the servers belongs. That
 /// cluster still exists elsewhere, so the inventory may be wrong.
-fn check_removed_from_other_cluster(servers: &[Observation]) -> Option<SafetyFinding> {
+fn check_removed_from_other_cluster(servers: &[Observation]) -> Option<Problem<SafetyRule>> {
     let removed = |server: &&Observation| server.disk.as_ref().is_some_and(|disk| disk.removed);
     let server = servers.iter().find(removed)?;
     let cluster = server.disk.as_ref().map_or_default(|disk| disk.cluster_id.as_str());
@@ -178,14 +179,14 @@ fn check_removed_from_other_cluster(servers: &[Observation]) -> Option<SafetyFin
     let remedy = Remedy::manual("add that cluster's servers to the inventory")
         .then(Remedy::up())
         .or(reset.when("you want a new cluster"));
-    Some(SafetyFinding::new(SafetyRule::MayHaveData, message).hint(remedy))
+    Some(SafetyRule::MayHaveData.violated(message).advise(remedy))
 }
 
 /// Plans for an existing cluster: the servers with data start, then the others join.
 fn plan_existing_cluster(
     servers: &[Observation],
     id: String,
-) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
+) -> Result<BootstrapPlan, Vec<Problem<SafetyRule>>> {
     let view = best_view(servers);
     if let Some(refusal) = view.and_then(|view| unrecoverable_quorum_loss(servers, view)) {
         return Err(vec![refusal]);
@@ -255,7 +256,10 @@ fn previous_member_ids(server: &Observation, view: Option<&ClusterView>) -> Vec<
 
 /// Detects a leaderless cluster that cannot regain its quorum, even if every server with data is
 /// started.
-fn unrecoverable_quorum_loss(servers: &[Observation], view: &ClusterView) -> Option<SafetyFinding> {
+fn unrecoverable_quorum_loss(
+    servers: &[Observation],
+    view: &ClusterView,
+) -> Option<Problem<SafetyRule>> {
     if view.leader_id.is_some() {
         return None;
     }
@@ -273,13 +277,15 @@ fn unrecoverable_quorum_loss(servers: &[Observation], view: &ClusterView) -> Opt
         "the cluster has {} voters and needs {needed} of them; only {recoverable} can be recovered",
         voters.len()
     );
-    Some(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(
-        "recover the disks of the missing servers. If they are lost for good, run \
-         `k3sup-rs recover`",
-    ))
+    Some(
+        SafetyRule::QuorumLost.violated(message).advise(
+            Remedy::manual("recover the disks of the missing servers")
+                .or(Remedy::run("recover").when("they are lost for good")),
+        ),
+    )
 }
 
-fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
+fn warnings(servers: &[Observation]) -> Vec<Problem<SafetyRule>> {
     let mut warnings = Vec::new();
     if servers.len().is_multiple_of(2) {
         let message = format!(
@@ -287,9 +293,7 @@ fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
             servers.len(),
             servers.len().saturating_sub(1)
         );
-        warnings.push(
-            SafetyFinding::new(SafetyRule::EvenServers, message).hint("use 1, 3 or 5 servers"),
-        );
+        warnings.push(SafetyRule::EvenServers.violated(message).advise("use 1, 3 or 5 servers"));
     }
     let unreachable: Vec<&Observation> =
         servers.iter().filter(|server| !server.reachable).collect();
@@ -301,10 +305,10 @@ fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
 
 pub(super) fn unreachable_warning<'a>(
     unreachable: impl Iterator<Item = &'a Observation>,
-) -> SafetyFinding {
+) -> Problem<SafetyRule> {
     let message =
         format!("{} cannot be reached and will be left unchanged", join_names(unreachable));
-    SafetyFinding::new(SafetyRule::LeftOut, message)
+    SafetyRule::LeftOut.violated(message)
 }
 
 pub(super) fn join_names<'a>(servers: impl Iterator<Item = &'a Observation>) -> String {

@@ -1,21 +1,23 @@
 //! The bootstrap decision for K3s servers with an external datastore. No server initializes a store
 //! or is a member; each server that is not running is configured and started.
 
+use k3sup_rs_core::problem::Problem;
+
 use super::decide::{
     check_no_dqlite, check_single_ca, join_names, member_data, unreachable_warning,
 };
 use super::{Action, BootstrapPlan, Observation, Step};
-use crate::safety::{SafetyFinding, SafetyRule};
+use crate::safety::SafetyRule;
 
 /// Decides what each server must do when all of them use one external datastore.
 ///
 /// # Errors
 /// Fails if a server has a local store: K3s would keep using it and ignore the external one, and
 /// there is no migration between the two.
-pub fn decide_external(servers: &[Observation]) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
+pub fn decide_external(servers: &[Observation]) -> Result<BootstrapPlan, Vec<Problem<SafetyRule>>> {
     let checks =
         [check_single_ca(servers), check_no_dqlite(servers), check_no_local_store(servers)];
-    let refusals: Vec<SafetyFinding> = checks.into_iter().flatten().collect();
+    let refusals: Vec<Problem<SafetyRule>> = checks.into_iter().flatten().collect();
     if !refusals.is_empty() {
         return Err(refusals);
     }
@@ -34,7 +36,7 @@ pub fn decide_external(servers: &[Observation]) -> Result<BootstrapPlan, Vec<Saf
     Ok(BootstrapPlan { cluster_id: None, steps, warnings: warnings(servers) })
 }
 
-fn check_no_local_store(servers: &[Observation]) -> Option<SafetyFinding> {
+fn check_no_local_store(servers: &[Observation]) -> Option<Problem<SafetyRule>> {
     let with_data: Vec<&Observation> =
         servers.iter().filter(|server| member_data(server).is_some()).collect();
     if with_data.is_empty() {
@@ -45,18 +47,18 @@ fn check_no_local_store(servers: &[Observation]) -> Option<SafetyFinding> {
              keep using the local store, and there is no migration between them",
         join_names(with_data.into_iter())
     );
-    Some(SafetyFinding::new(SafetyRule::TwoDatastores, message).hint(
+    Some(SafetyRule::TwoDatastores.violated(message).advise(
         "remove `datastore_endpoint` to keep the cluster, or reset the servers with \
              `k3sup-rs reset` to create a new one on the external datastore",
     ))
 }
 
-fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
+fn warnings(servers: &[Observation]) -> Vec<Problem<SafetyRule>> {
     let mut warnings = Vec::new();
     if servers.len() == 1 {
         let message = "a single server cannot survive any failure";
-        let finding = SafetyFinding::new(SafetyRule::SingleServer, message);
-        warnings.push(finding.hint("use two or more servers with an external datastore"));
+        let finding = SafetyRule::SingleServer.violated(message);
+        warnings.push(finding.advise("use two or more servers with an external datastore"));
     }
     let unreachable: Vec<&Observation> =
         servers.iter().filter(|server| !server.reachable).collect();
@@ -90,7 +92,7 @@ mod tests {
         assert_eq!(actions, [Action::None, Action::Join, Action::Join, Action::Absent]);
         assert_eq!(plan.warnings.len(), 1);
         let alone = decide_external(&[server("s1", None)]).unwrap();
-        assert_eq!(alone.warnings[0].rule, SafetyRule::SingleServer);
+        assert_eq!(alone.warnings[0].check, SafetyRule::SingleServer);
     }
 
     #[test]
@@ -103,7 +105,7 @@ mod tests {
             let mut servers = [server("s1", None), server("s2", None)];
             servers[1].disk = Some(disk(datastore));
             let findings = decide_external(&servers).unwrap_err();
-            assert_eq!(findings[0].rule, rule, "{datastore:?}");
+            assert_eq!(findings[0].check, rule, "{datastore:?}");
             assert!(findings[0].message.contains("s2"));
         }
     }

@@ -15,11 +15,12 @@ pub(crate) mod split;
 mod tests;
 
 pub use external::decide_external;
+use k3sup_rs_core::problem::Problem;
 use serde::{Deserialize, Serialize};
 pub use split::{decide, decide_keeping_sqlite};
 
-use super::safety::SafetyFinding;
 use super::view::{ClusterView, DiskView};
+use crate::safety::SafetyRule;
 
 /// The observed state of one server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -81,14 +82,14 @@ pub struct Step {
 
 /// The ordered steps for all servers: those with data start concurrently, then the others join one
 /// at a time.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BootstrapPlan {
     /// The cluster ID in hex; `None` before the cluster is initialized.
     pub cluster_id: Option<String>,
     /// The steps.
     pub steps: Vec<Step>,
     /// Findings that do not stop the run.
-    pub warnings: Vec<SafetyFinding>,
+    pub warnings: Vec<Problem<SafetyRule>>,
 }
 
 impl BootstrapPlan {

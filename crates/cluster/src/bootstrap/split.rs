@@ -2,9 +2,11 @@
 //! members, initialize the cluster and count toward the quorum. API servers (`storeless`) have no
 //! data, so they only join and are never rebuilt.
 
+use k3sup_rs_core::problem::Problem;
+
 use super::decide::{decide_members, join_names, unreachable_warning};
 use super::{Action, BootstrapPlan, Observation, Step};
-use crate::safety::{SafetyFinding, SafetyRule};
+use crate::safety::SafetyRule;
 
 /// Decides what each server must do. `servers` lists all servers in inventory order. `trust_absent`
 /// means that the user confirms that the unreachable servers have no data.
@@ -14,7 +16,7 @@ use crate::safety::{SafetyFinding, SafetyRule};
 pub fn decide(
     servers: &[Observation],
     trust_absent: bool,
-) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
+) -> Result<BootstrapPlan, Vec<Problem<SafetyRule>>> {
     if servers.iter().all(|server| !server.storeless) {
         return decide_members(servers, trust_absent);
     }
@@ -23,7 +25,7 @@ pub fn decide(
     if members.is_empty() {
         let message = "no server runs the store (etcd): all of them run only the API";
         let hint = "set `server_role: etcd` on 1, 3 or 5 servers, or set no roles at all";
-        return Err(vec![SafetyFinding::new(SafetyRule::QuorumLost, message).hint(hint)]);
+        return Err(vec![SafetyRule::QuorumLost.violated(message).advise(hint)]);
     }
     let mut plan = decide_members(&members, trust_absent)?;
     if let Some(refusal) = check_server_order(servers, &plan) {
@@ -54,7 +56,9 @@ pub fn decide(
 ///
 /// # Errors
 /// As for [`decide`].
-pub fn decide_keeping_sqlite(servers: &[Observation]) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
+pub fn decide_keeping_sqlite(
+    servers: &[Observation],
+) -> Result<BootstrapPlan, Vec<Problem<SafetyRule>>> {
     let mut plan = decide(servers, false)?;
     if let ([server], [step]) = (servers, plan.steps.as_mut_slice())
         && step.action == Action::Migrate
@@ -67,7 +71,10 @@ pub fn decide_keeping_sqlite(servers: &[Observation]) -> Result<BootstrapPlan, V
 
 /// Refuses API-only servers listed before the initial server. Servers start in inventory order, and
 /// an API-only server can join only once a store exists.
-fn check_server_order(servers: &[Observation], plan: &BootstrapPlan) -> Option<SafetyFinding> {
+fn check_server_order(
+    servers: &[Observation],
+    plan: &BootstrapPlan,
+) -> Option<Problem<SafetyRule>> {
     let init_step = plan.steps.iter().find(|step| step.action == Action::Init)?;
     let before = servers.iter().take_while(|server| server.name != init_step.server);
     let misordered: Vec<&Observation> = before.filter(|server| server.storeless).collect();
@@ -80,7 +87,7 @@ fn check_server_order(servers: &[Observation], plan: &BootstrapPlan) -> Option<S
         init_step.server
     );
     let hint = "list the servers that run the store first in the inventory";
-    Some(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(hint))
+    Some(SafetyRule::QuorumLost.violated(message).advise(hint))
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use super::simulation::SimulatedCluster;
 use super::split::decide_keeping_sqlite;
 use super::*;
 use crate::safety::SafetyRule;
+use crate::safety::describe;
 
 /// Formats each step as `server: action`, in order.
 fn format_plan(plan: &BootstrapPlan) -> String {
@@ -99,7 +100,7 @@ fn an_unreachable_server_may_hold_the_cluster() {
     let mut simulation = SimulatedCluster::new(3);
     simulation.server("server2").reachable = false;
     let findings = decide(&simulation.observe(), false).unwrap_err();
-    assert_eq!(findings[0].rule, SafetyRule::MayHaveData);
+    assert_eq!(findings[0].check, SafetyRule::MayHaveData);
     assert!(findings[0].message.contains("server2"));
     let plan = decide(&simulation.observe(), true).unwrap();
     assert_eq!(format_plan(&plan), "server1: Init; server2: Absent; server3: Join via server1");
@@ -112,7 +113,7 @@ fn an_unreachable_member_is_left_as_it_is() {
     simulation.server("server3").running = false;
     let plan = decide(&simulation.observe(), false).unwrap();
     assert_eq!(format_plan(&plan), "server1: None; server2: None; server3: Absent");
-    assert_eq!(plan.warnings[0].rule, SafetyRule::LeftOut);
+    assert_eq!(plan.warnings[0].check, SafetyRule::LeftOut);
 }
 
 #[test]
@@ -121,7 +122,7 @@ fn two_clusters_are_never_merged() {
     simulation.server("server3").disk = Some(("ff".into(), "fe".into()));
     simulation.server("server3").running = false;
     let findings = decide(&simulation.observe(), false).unwrap_err();
-    assert_eq!(findings[0].rule, SafetyRule::TwoClusters);
+    assert_eq!(findings[0].check, SafetyRule::TwoClusters);
     assert_eq!(
         findings[0].message,
         "servers hold data of different clusters: server1, server2 of cluster 1, server3 of cluster ff"
@@ -147,7 +148,7 @@ fn member_removed_from_an_unknown_cluster_is_refused() {
         Some(DiskView { cluster_id: "ab".into(), removed: true, ..DiskView::default() });
     let findings = decide(&servers, false).unwrap_err();
     assert_eq!(
-        findings[0].to_string(),
+        describe(&findings[0]),
         "may-have-data: server1 was removed from cluster ab, to which no server in the \
              inventory belongs"
     );
@@ -166,7 +167,7 @@ fn unrecoverable_quorum_is_refused_with_voter_counts() {
             super::simulation::SimulatedServer { reachable: true, ..Default::default() };
     }
     let findings = decide(&simulation.observe(), false).unwrap_err();
-    assert_eq!(findings[0].rule, SafetyRule::QuorumLost);
+    assert_eq!(findings[0].check, SafetyRule::QuorumLost);
     assert!(findings[0].message.contains("3 voters and needs 2 of them; only 1"));
 }
 
@@ -175,20 +176,20 @@ fn different_cas_are_refused() {
     let mut servers = cluster().observe();
     servers[0].view.as_mut().unwrap().ca_hash = "a".into();
     servers[1].view.as_mut().unwrap().ca_hash = "b".into();
-    assert_eq!(decide(&servers, false).unwrap_err()[0].rule, SafetyRule::DifferentCa);
+    assert_eq!(decide(&servers, false).unwrap_err()[0].check, SafetyRule::DifferentCa);
 }
 
 #[test]
 fn an_even_number_of_servers_and_unknown_members_are_warned_about() {
     let plan = decide(&SimulatedCluster::new(2).observe(), false).unwrap();
-    assert_eq!(plan.warnings[0].rule, SafetyRule::EvenServers);
+    assert_eq!(plan.warnings[0].check, SafetyRule::EvenServers);
     let mut simulation = cluster();
     simulation.servers.remove("server3");
     simulation.servers.remove("server2");
     let rules: Vec<SafetyRule> = decide(&simulation.observe(), false)
         .unwrap_err()
         .iter()
-        .map(|finding| finding.rule)
+        .map(|finding| finding.check)
         .collect();
     assert_eq!(rules, [SafetyRule::QuorumLost]);
 }
@@ -250,8 +251,8 @@ fn a_single_servers_sqlite_becomes_the_store_before_others_join() {
     assert_eq!(kept(&servers[1..2]), "server2: Start");
     servers[1].disk = disk(crate::view::Datastore::Dqlite);
     let findings = decide(&servers, false).unwrap_err();
-    assert_eq!(findings[0].rule, SafetyRule::UnsupportedData);
-    assert!(findings[0].message.starts_with("server2 has data in Dqlite"), "{}", findings[0]);
+    assert_eq!(findings[0].check, SafetyRule::UnsupportedData);
+    assert!(findings[0].message.starts_with("server2 has data in Dqlite"), "{findings:?}");
 }
 
 #[test]
@@ -273,6 +274,6 @@ fn split_brain_on_the_initial_server_is_reported() {
         view.members.retain(|member| member.name.starts_with("server1") == is_founder);
     }
     let findings = decide(&seen, false).unwrap_err();
-    assert_eq!(findings[0].rule, SafetyRule::TwoClusters);
+    assert_eq!(findings[0].check, SafetyRule::TwoClusters);
     assert_eq!(findings[0].message, "server1 runs a store separate from that of server2, server3");
 }

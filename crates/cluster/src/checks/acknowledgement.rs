@@ -1,6 +1,8 @@
 //! Applies `doctor_acknowledged`, the list of the warnings that the user has accepted.
 
-use super::finding::{Check, Finding, Severity};
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem, Severity};
+
 use crate::health::OUTAGES;
 
 /// The start of the message of an acknowledged warning.
@@ -29,14 +31,15 @@ pub fn acknowledgement_problem(entry: &str) -> Option<String> {
 }
 
 /// Lets `finding` pass if it is a warning that one of `entries` matches. A bad finding stays.
-pub fn acknowledge<'a>(finding: &mut Finding, mut entries: impl Iterator<Item = &'a str>) {
+pub fn acknowledge<'a>(finding: &mut Problem, mut entries: impl Iterator<Item = &'a str>) {
     let matches = |(check, text): (&str, &str)| {
         // An entry for a mere risk must not hide that the application is down.
         let hides_outage = OUTAGES.iter().any(|it| finding.value == *it && !text.contains(it));
         check == finding.check.name() && has_phrase(&finding.message, text) && !hides_outage
     };
     if finding.severity == Severity::Warning && entries.any(|entry| matches(split(entry))) {
-        (finding.severity, finding.action) = (Severity::Good, None);
+        (finding.severity, finding.remedy) = (Severity::Good, Remedy::default());
+        finding.alternatives.clear();
         finding.message.insert_str(0, ACKNOWLEDGED);
     }
 }
@@ -56,7 +59,7 @@ mod tests {
             ("workloads", Severity::Bad, Severity::Bad),
         ] {
             let mut finding =
-                Finding { severity, ..Finding::warning(Check::Workloads, "", "shop/db is alone") };
+                Problem::warning(Check::Workloads, "", "shop/db is alone").rated(severity);
             acknowledge(&mut finding, [entry].into_iter());
             assert_eq!(finding.severity, expected, "{entry}");
         }
@@ -64,7 +67,7 @@ mod tests {
             ("workloads shop/db", Severity::Warning),
             ("workloads shop/db has no ready pod", Severity::Good),
         ] {
-            let mut outage = Finding::warning(
+            let mut outage = Problem::warning(
                 Check::Workloads,
                 "no ready pod",
                 "Deployment shop/db has no ready pod",

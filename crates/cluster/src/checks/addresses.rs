@@ -1,26 +1,26 @@
 //! Reports the differences between the inventory's addresses and the cluster's.
 
-use super::finding::{Check, Finding};
-use super::remedy::Remedy;
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem};
+
 use crate::addresses::AddressPlan;
 
 /// Returns the obstacles of `plan` or, if there are none, its changes.
-pub fn address_findings(plan: &AddressPlan) -> Vec<Finding> {
-    let obstacles = plan.obstacles.iter().map(|obstacle| {
-        Finding::failure(Check::Identity, "address", &obstacle.message)
-            .with_action(Remedy::from_hint(&obstacle.hint))
-            .for_host(&obstacle.host)
-    });
+pub fn address_findings(plan: &AddressPlan) -> Vec<Problem> {
+    let obstacles = plan
+        .obstacles
+        .iter()
+        .map(|obstacle| obstacle.clone().under(Check::Identity).with_value("address"));
     let changes = plan.changes.iter().filter(|_| plan.obstacles.is_empty()).map(|change| {
         let (from, to) = (change.from, change.to);
         let message = format!("its node still has the address {from}, but should have {to}");
         let finding = if change.is_lost {
-            Finding::failure(Check::Identity, "address", message)
+            Problem::failure(Check::Identity, "address", message)
         } else {
-            Finding::warning(Check::Identity, "address", message)
+            Problem::warning(Check::Identity, "address", message)
         };
-        finding.with_action(Remedy::up()).for_host(&change.host)
+        finding.advise(Remedy::up()).on(&change.host)
     });
     let why = "a node listens on its configured address, and the others connect to it there";
-    obstacles.chain(changes).map(|finding| Finding { why, ..finding }).collect()
+    obstacles.chain(changes).map(|finding| finding.with_impact(why)).collect()
 }

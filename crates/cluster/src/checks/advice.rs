@@ -1,8 +1,9 @@
 //! Puts causes before their symptoms, and makes the advice of all findings agree.
 
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem, Severity};
+
 use super::cluster_facts::ClusterFacts;
-use super::finding::{Check, Finding, Severity};
-use super::remedy::{Diagnostic, Remedy};
 use crate::health::Aspect;
 
 /// The checks that find causes, in the order in which these must be repaired.
@@ -27,17 +28,17 @@ const CAUSES: &[Check] = &[
 /// `instead_of_up` is the advice for a cluster in which `up` would be refused or could not succeed.
 pub(super) fn arrange(
     cluster: &ClusterFacts,
-    mut causes: Vec<Diagnostic>,
-    mut symptoms: Vec<Diagnostic>,
+    mut causes: Vec<Problem>,
+    mut symptoms: Vec<Problem>,
     instead_of_up: Option<&Remedy>,
-) -> Vec<Finding> {
+) -> Vec<Problem> {
     causes.sort_by_key(|cause| {
         let position = CAUSES.iter().position(|check| *check == cause.check);
         let position = position.unwrap_or(CAUSES.len());
         // `up` stops at a server that it cannot repair, and `restart` needs the others to run.
         let stage = match cause.check {
             _ if instead_of_up.is_some() => 0,
-            _ if cause.host.as_ref().is_some_and(|it| cause.remedy == Remedy::restart(it)) => 2,
+            _ if cause.host().is_some_and(|host| cause.remedy == Remedy::restart(host)) => 2,
             Check::Data | Check::Certificates | Check::Node if cause.remedy.is_only_up() => 1,
             _ => u8::from(position == CAUSES.len()),
         };
@@ -55,12 +56,12 @@ pub(super) fn arrange(
     }
     let mut all = [causes, symptoms].concat();
     if let Some(remedy) = instead_of_up {
-        for diagnostic in &mut all {
-            diagnostic.remedy.replace_up(remedy);
+        for problem in &mut all {
+            problem.remedy.replace_up(remedy);
         }
     }
     all.sort_by_key(|it| std::cmp::Reverse(it.severity));
-    all.into_iter().map(|it| it.finish(cluster)).collect()
+    all
 }
 
 /// Adds the alternative of going on without the unreachable servers.
@@ -77,9 +78,9 @@ fn or_recover(cluster: &ClusterFacts, remedy: Remedy) -> Remedy {
 /// Returns the first cause on the symptom's own host, or else one that affects the whole cluster.
 fn cause_of<'a>(
     cluster: &ClusterFacts,
-    symptom: &Finding,
-    causes: &'a [Diagnostic],
-) -> Option<&'a Diagnostic> {
+    symptom: &Problem,
+    causes: &'a [Problem],
+) -> Option<&'a Problem> {
     let lacks_voters = symptom.check == Check::Quorum && symptom.severity == Severity::Warning;
     if symptom.severity < Severity::Bad && !lacks_voters {
         return None;
@@ -94,11 +95,11 @@ fn cause_of<'a>(
         bad.filter(move |cause| needs_ports || cause.check != Check::Network)
     };
     let has_ready_server = cluster.has_ready_server();
-    let is_shared = |cause: &&Diagnostic| {
-        let is_on_server = cluster.servers().any(|host| cause.host.as_ref() == Some(&host.name));
+    let is_shared = |cause: &&Problem| {
+        let is_on_server = cluster.servers().any(|host| cause.host() == Some(&host.name));
         let needs_servers = !has_ready_server || symptom.check == Check::Quorum;
         matches!(cause.check, Check::Alarms | Check::Network) || (is_on_server && needs_servers)
     };
-    let own = bad().find(|cause| cause.host.is_some() && cause.host == symptom.host);
+    let own = bad().find(|cause| cause.host().is_some() && cause.subject == symptom.subject);
     own.or_else(|| bad().find(is_shared))
 }

@@ -1,25 +1,26 @@
 //! Checks when each host's certificates expire.
 
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem};
+
 use super::cluster_facts::{ClusterFacts, HostObservation};
-use super::finding::{Check, Finding};
 use super::installation::restart_remedy;
 use super::limits::{CA_EXPIRY_WARNING_DAYS, LEAF_EXPIRY_WARNING_DAYS};
-use super::remedy::{Diagnostic, Remedy};
 use crate::view::CertificateView;
 
 const DAY_S: u64 = 86_400;
 
 /// Returns, for each host, one finding per certificate that expires soon, or else one with the
 /// shortest remaining validity.
-pub(super) fn check(cluster: &ClusterFacts) -> Vec<Diagnostic> {
-    let host_findings = |host: &HostObservation| -> Vec<Diagnostic> {
+pub(super) fn check(cluster: &ClusterFacts) -> Vec<Problem> {
+    let host_findings = |host: &HostObservation| -> Vec<Problem> {
         let found = host_certificates(cluster, host).into_iter().chain(check_rotation(host));
-        found.map(|found| found.for_host(&host.name)).collect()
+        found.map(|found| found.on(&host.name)).collect()
     };
     cluster.hosts.iter().flat_map(host_findings).collect()
 }
 
-fn host_certificates(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Diagnostic> {
+fn host_certificates(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Problem> {
     let on_disk = &host.certificates;
     let certificates = match (&host.view, on_disk.is_empty()) {
         (Some(view), true) => &view.certificates,
@@ -30,13 +31,13 @@ fn host_certificates(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Diag
     else {
         return Vec::new();
     };
-    let findings: Vec<Diagnostic> = certificates
+    let findings: Vec<Problem> = certificates
         .iter()
         .filter_map(|certificate| check_expiry(cluster, host, certificate))
         .collect();
     if findings.is_empty() {
         let days = earliest_expiry.saturating_sub(cluster.now_unix_s) / DAY_S;
-        return vec![Finding::passed(Check::Certificates, format!("{days} days")).into()];
+        return vec![Problem::passed(Check::Certificates, format!("{days} days"))];
     }
     findings
 }
@@ -45,7 +46,7 @@ fn check_expiry(
     cluster: &ClusterFacts,
     host: &HostObservation,
     certificate: &CertificateView,
-) -> Option<Diagnostic> {
+) -> Option<Problem> {
     let is_ca = certificate.subject == certificate.issuer || certificate.file.ends_with("-ca.crt");
     let remaining_s = certificate.not_after_unix_s.checked_sub(cluster.now_unix_s);
     let remedy = if is_ca {
@@ -58,30 +59,31 @@ fn check_expiry(
     let Some(days) = remaining_s.map(|remaining| remaining / DAY_S) else {
         let days_expired = (cluster.now_unix_s - certificate.not_after_unix_s) / DAY_S;
         let message = format!("the certificate {file} expired {days_expired} days ago");
-        return Some(Finding::failure(Check::Certificates, "over", message).with_remedy(remedy));
+        return Some(Problem::failure(Check::Certificates, "over", message).advise(remedy));
     };
     if days >= if is_ca { CA_EXPIRY_WARNING_DAYS } else { LEAF_EXPIRY_WARNING_DAYS } {
         return None;
     }
     let message = format!("the certificate {file} expires in {days} days");
-    Some(Finding::warning(Check::Certificates, format!("{days} days"), message).with_remedy(remedy))
+    Some(Problem::warning(Check::Certificates, format!("{days} days"), message).advise(remedy))
 }
 
 /// Warns about the CAs that a rotation keeps between its stages.
-fn check_rotation(host: &HostObservation) -> Option<Diagnostic> {
+fn check_rotation(host: &HostObservation) -> Option<Problem> {
     let is_staged = |file: &str| file.contains("/next/") || file.contains("/previous/");
     host.certificates.iter().any(|certificate| is_staged(&certificate.file)).then(|| {
         let message = "a rotation of the CAs is unfinished, and no server can join until it ends";
-        Finding::warning(Check::Certificates, "rotating", message)
-            .with_remedy(Remedy::run("certificate rotate-ca"))
+        Problem::warning(Check::Certificates, "rotating", message)
+            .advise(Remedy::run("certificate rotate-ca"))
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_core::problem::Severity::{self, Bad, Good, Warning};
+
     use super::*;
-    use crate::checks::Severity;
-    use crate::checks::Severity::{Bad, Good, Warning};
+
     use crate::layout::Distribution;
     use crate::view::ClusterView;
 
@@ -114,7 +116,7 @@ mod tests {
             ..ClusterFacts::default()
         };
         let summarize =
-            |found: Diagnostic| (found.severity, format!("{} {}", found.value, found.remedy));
+            |found: Problem| (found.severity, format!("{} {}", found.value, found.remedy));
         check(&cluster).into_iter().map(summarize).collect()
     }
 

@@ -1,15 +1,16 @@
 //! Checks the clock skew between hosts.
 
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem};
+
 use super::cluster_facts::ClusterFacts;
-use super::finding::{Check, Finding};
 use super::limits::{SKEW_REFUSED_MS, SKEW_WARNED_MS};
-use super::remedy::Remedy;
 
 /// Returns one finding for each host whose clock was read. The reference is the median, not the
 /// control node's clock, so one wrong clock does not make all others look wrong. Skew above
 /// `SKEW_WARNED_MS` is a warning, and skew above `SKEW_REFUSED_MS` is a failure that the user can
 /// override (`forceable`).
-pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
+pub(super) fn check(cluster: &ClusterFacts) -> Vec<Problem> {
     let clocks = cluster.hosts.iter().filter_map(|host| Some((host, host.clock?)));
     let mut sorted: Vec<i64> = clocks.clone().map(|(_, clock)| clock.ahead_ms).collect();
     sorted.sort_unstable();
@@ -20,20 +21,18 @@ pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     };
     let max_error_ms = clocks.clone().map(|(_, clock)| clock.error_ms).max().unwrap_or(0);
     clocks
-        .map(|(host, clock)| {
-            classify_skew(clock.ahead_ms - median, max_error_ms).for_host(&host.name)
-        })
+        .map(|(host, clock)| classify_skew(clock.ahead_ms - median, max_error_ms).on(&host.name))
         .collect()
 }
 
-fn classify_skew(offset_ms: i64, error_ms: u64) -> Finding {
+fn classify_skew(offset_ms: i64, error_ms: u64) -> Problem {
     let skew_ms = offset_ms.unsigned_abs();
     // Do not count the measurement's round-trip uncertainty as skew.
     let certain_skew_ms = skew_ms.saturating_sub(error_ms);
     let sign = if offset_ms < 0 { '-' } else { '+' };
     let value = format!("{sign}{}.{} s", skew_ms / 1000, skew_ms % 1000 / 100);
     if certain_skew_ms <= SKEW_WARNED_MS {
-        return Finding::passed(Check::Clock, value);
+        return Problem::passed(Check::Clock, value);
     }
     let direction = if offset_ms < 0 { "behind" } else { "ahead of" };
     let message = format!(
@@ -46,16 +45,17 @@ fn classify_skew(offset_ms: i64, error_ms: u64) -> Finding {
          `chronyc makestep`",
     );
     if certain_skew_ms <= SKEW_REFUSED_MS {
-        return Finding::warning(Check::Clock, value, message).with_action(action);
+        return Problem::warning(Check::Clock, value, message).advise(action);
     }
-    Finding::failure(Check::Clock, value, message).forceable().with_action(action)
+    Problem::failure(Check::Clock, value, message).forceable().advise(action)
 }
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_core::problem::Severity::{self, Bad, Good, Warning};
+
     use super::*;
-    use crate::checks::Severity;
-    use crate::checks::Severity::{Bad, Good, Warning};
+
     use crate::checks::cluster_facts::{ClockOffset, HostObservation};
 
     fn severities(ahead_ms: &[i64], error_ms: u64) -> Vec<Severity> {

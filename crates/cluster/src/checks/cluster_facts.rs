@@ -1,12 +1,15 @@
 //! The observations that all checks take as input. A value that was not measured is `None` or
 //! empty.
 
+use k3sup_rs_core::problem::Problem;
+
 use super::counters::Counters;
 use crate::k3s::log::is_store_full;
 use crate::layout::{Distribution, Role};
 use crate::protocol::{DiskSpeed, Facts, ProbeOutcome, ServiceFacts, Vitals};
 use crate::rolling::skew::Version;
-use crate::safety::{SafetyFinding, node_of};
+use crate::safety::SafetyRule;
+use crate::safety::node_of;
 use crate::snapshots::ServerSnapshotStatus;
 use crate::view::{CertificateView, ClusterView, DiskView, MemberView};
 
@@ -15,14 +18,12 @@ use crate::view::{CertificateView, ClusterView, DiskView, MemberView};
 pub struct ClusterFacts {
     /// The distribution that is provisioned.
     pub distribution: Distribution,
-    /// The inventory path, used in suggested commands.
-    pub inventory: String,
     /// The hosts, in the inventory's order.
     pub hosts: Vec<HostObservation>,
     /// The CA hash contained in the known token.
     pub ca_hash: Option<String>,
     /// The safety findings of the bootstrap decision.
-    pub safety: Vec<SafetyFinding>,
+    pub safety: Vec<Problem<SafetyRule>>,
     /// Descriptions of the settings that must be equal on all servers but differ.
     pub differences: Vec<String>,
     /// The current time on the control node, in seconds since the Unix epoch.
@@ -70,17 +71,6 @@ impl ClusterFacts {
                 && members.as_ref().is_some_and(|all| all.iter().all(|it| it.name != host.name))
         };
         self.servers().filter(is_left_out).map(|host| host.name.as_str()).collect()
-    }
-
-    /// Adds the inventory, if its path is known, to each command in `advice` that takes one.
-    pub(super) fn complete_commands(&self, advice: &str) -> String {
-        let complete = |text: &str| match text.strip_prefix("k3sup-rs ") {
-            Some(command) if !self.inventory.is_empty() && !command.starts_with("lab ") => {
-                format!("{text} -i {}", self.inventory)
-            }
-            _ => text.to_owned(),
-        };
-        advice.split('`').map(complete).collect::<Vec<_>>().join("`")
     }
 }
 

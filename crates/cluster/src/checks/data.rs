@@ -1,40 +1,39 @@
 //! Checks the data on the servers' disks, the number of servers, and that their settings match. A
 //! host whose `lost` field is set was unreachable, so its disk is not checked.
 
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem};
+
 use super::cluster_facts::{ClusterFacts, HostObservation};
-use super::finding::{Check, Finding};
-use super::remedy::Remedy;
-use crate::safety::{SafetyFinding, SafetyRule};
+use crate::safety::SafetyRule;
 use crate::view::{Datastore, DiskView};
 
 /// Runs all checks of this module.
-pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
+pub(super) fn check(cluster: &ClusterFacts) -> Vec<Problem> {
     let inspected = cluster.servers().filter(|host| host.lost.is_none());
-    let mut findings: Vec<Finding> =
+    let mut findings: Vec<Problem> =
         inspected.map(|host| check_existing_data(cluster, host)).collect();
     findings.extend(cluster.safety.iter().filter_map(from_safety_finding));
     let has = |check: Check| findings.iter().any(|finding| finding.check == check);
     if !has(Check::Servers) {
         let count = cluster.servers().count();
-        findings.push(Finding::passed(Check::Servers, count.to_string()));
+        findings.push(Problem::passed(Check::Servers, count.to_string()));
     }
     findings.extend(cluster.differences.iter().map(|difference| {
-        Finding::failure(Check::Settings, "different", difference.clone()).with_action(
-            Remedy::manual(
-                "set the setting once for the group `servers` in the inventory, not on \
+        Problem::failure(Check::Settings, "different", difference.clone()).advise(
+            "set the setting once for the group `servers` in the inventory, not on \
                  individual hosts",
-            ),
         )
     }));
     if cluster.differences.is_empty() {
-        findings.push(Finding::passed(Check::Settings, "equal"));
+        findings.push(Problem::passed(Check::Settings, "equal"));
     }
     findings
 }
 
-fn check_existing_data(cluster: &ClusterFacts, host: &HostObservation) -> Finding {
+fn check_existing_data(cluster: &ClusterFacts, host: &HostObservation) -> Problem {
     let Some(disk) = &host.disk else {
-        return Finding::passed(Check::Data, "none").for_host(&host.name);
+        return Problem::passed(Check::Data, "none").on(&host.name);
     };
     let value = describe_data(disk);
     let foreign = cluster.ca_hash.as_ref().zip(disk.ca_hash.as_ref());
@@ -48,11 +47,9 @@ fn check_existing_data(cluster: &ClusterFacts, host: &HostObservation) -> Findin
         let reset = Remedy::run(&format!("reset --limit {}", host.name));
         let action = Remedy::manual("use the inventory and token of that cluster")
             .or(reset.when("its data is no longer needed"));
-        return Finding::failure(Check::Data, value, message)
-            .with_action(action)
-            .for_host(&host.name);
+        return Problem::failure(Check::Data, value, message).advise(action).on(&host.name);
     }
-    Finding::passed(Check::Data, value).for_host(&host.name)
+    Problem::passed(Check::Data, value).on(&host.name)
 }
 
 fn describe_data(disk: &DiskView) -> String {
@@ -68,33 +65,27 @@ fn describe_data(disk: &DiskView) -> String {
 }
 
 /// Converts a bootstrap safety finding. Unreachable hosts are reported by another check.
-fn from_safety_finding(finding: &SafetyFinding) -> Option<Finding> {
-    let name = finding.rule.name();
-    let converted = match finding.rule {
+fn from_safety_finding(finding: &Problem<SafetyRule>) -> Option<Problem> {
+    let check = match finding.check {
         SafetyRule::LeftOut => return None,
-        SafetyRule::EvenServers | SafetyRule::SingleServer => {
-            Finding::warning(Check::Servers, name, finding.message.clone())
-        }
-        SafetyRule::QuorumLost => Finding::failure(Check::Quorum, name, finding.message.clone()),
-        SafetyRule::UnknownMember => {
-            Finding::warning(Check::Members, name, finding.message.clone()).with_action(
-                Remedy::manual("add its host to the inventory, which may be an outdated copy"),
-            )
-        }
-        _ => Finding::failure(Check::Data, name, finding.message.clone()),
+        SafetyRule::EvenServers | SafetyRule::SingleServer => Check::Servers,
+        SafetyRule::QuorumLost => Check::Quorum,
+        SafetyRule::UnknownMember => Check::Members,
+        _ => Check::Data,
     };
-    Some(match &finding.hint {
-        Some(hint) => converted.with_action(Remedy::from_hint(hint)),
-        None => converted,
-    })
+    let mut problem = finding.clone().under(check).with_value(finding.check.name());
+    if check == Check::Members && problem.remedy.is_empty() {
+        problem = problem.advise("add its host to the inventory, which may be an outdated copy");
+    }
+    Some(problem)
 }
 
 #[cfg(test)]
 mod tests {
     use k3sup_rs_core::error::ExitCode;
+    use k3sup_rs_core::problem::{Severity, exit_code};
 
     use super::*;
-    use crate::checks::Severity;
     use crate::layout::Role;
 
     fn server(name: &str, disk: Option<DiskView>) -> HostObservation {
@@ -114,7 +105,7 @@ mod tests {
         }
     }
 
-    fn one(cluster: &ClusterFacts, check: Check) -> Finding {
+    fn one(cluster: &ClusterFacts, check: Check) -> Problem {
         super::check(cluster).into_iter().find(|found| found.check == check).unwrap()
     }
 
@@ -144,7 +135,7 @@ mod tests {
         cluster.ca_hash = Some("bb".to_owned());
         let found = one(&cluster, Check::Data);
         assert!(found.stops(true));
-        assert_eq!(found.exit_code(), ExitCode::Refused);
+        assert_eq!(exit_code([&found]), ExitCode::Refused);
         assert!(found.message.contains("another cluster (c1)"), "{}", found.message);
         cluster.hosts[0].disk.as_mut().unwrap().removed = true;
         assert_eq!(
@@ -156,7 +147,7 @@ mod tests {
 
     #[test]
     fn safety_rules_map_to_checks() {
-        let finding = |rule| SafetyFinding::new(rule, "words").hint("advice");
+        let finding = |rule: SafetyRule| rule.violated("words").advise("advice");
         for (rule, expected) in [
             (SafetyRule::EvenServers, Some((Check::Servers, Severity::Warning))),
             (SafetyRule::SingleServer, Some((Check::Servers, Severity::Warning))),
@@ -169,7 +160,7 @@ mod tests {
         ] {
             let found = from_safety_finding(&finding(rule));
             assert_eq!(found.as_ref().map(|found| (found.check, found.severity)), expected);
-            assert!(found.is_none_or(|found| found.action.as_deref() == Some("advice")));
+            assert!(found.is_none_or(|found| found.remedy == Remedy::manual("advice")));
         }
     }
 
@@ -182,6 +173,6 @@ mod tests {
             vec!["`service-cidr` must be equal on all servers: a on s1".to_owned()];
         let found = one(&cluster, Check::Settings);
         assert!(found.stops(true));
-        assert_eq!(found.exit_code(), ExitCode::BadInput);
+        assert_eq!(exit_code([&found]), ExitCode::BadInput);
     }
 }

@@ -2,21 +2,21 @@
 //! node's data. A `forceable` failure can be overridden with `--force`. On a simulated lab host, a
 //! slow disk is only a warning.
 
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::fs::local_mounts::DeclaredMount;
+use k3sup_rs_core::problem::{Check, Problem};
 
 use super::cluster_facts::{HostObservation, SpaceObservation};
-use super::finding::{Check, Finding};
 use super::inspection::HostInspection;
 use super::limits::{
     DISK_AMPLE_BYTES, DISK_FULL_PERCENT, DISK_LOW_PERCENT, FSYNC_GOOD_US, FSYNC_REFUSED_US,
     STORE_HEADROOM_BYTES,
 };
-use super::remedy::Remedy;
 use super::text::{format_mib, format_ms, format_size, percent};
 use crate::protocol::DiskSpeed;
 
 /// Runs all checks of this module. `data_mount` is the mount point of the data directory's file system.
-pub(super) fn check(host: &HostObservation, data_mount: Option<&str>) -> Vec<Finding> {
+pub(super) fn check(host: &HostObservation, data_mount: Option<&str>) -> Vec<Problem> {
     let mut findings = check_space(host, data_mount);
     findings.extend(host.disk_speed.as_ref().map(|speed| check_speed(host, speed)));
     findings
@@ -31,8 +31,8 @@ fn space_advice(space: &SpaceObservation, mount: Option<&str>) -> Remedy {
     ))
 }
 
-fn check_space(host: &HostObservation, data_mount: Option<&str>) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = Vec::new();
+fn check_space(host: &HostObservation, data_mount: Option<&str>) -> Vec<Problem> {
+    let mut findings: Vec<Problem> = Vec::new();
     let mut previous_error = None;
     for space in &host.spaces {
         let Some(finding) = check_path(space, data_mount.filter(|_| space.grows)) else { continue };
@@ -50,23 +50,21 @@ fn check_space(host: &HostObservation, data_mount: Option<&str>) -> Vec<Finding>
 }
 
 /// Returns a finding if the path is not writable or lacks space.
-fn check_path(space: &SpaceObservation, mount: Option<&str>) -> Option<Finding> {
+fn check_path(space: &SpaceObservation, mount: Option<&str>) -> Option<Problem> {
     let path = &space.path;
     if let Some(reason) = &space.not_writable {
         let message = format!("{reason}; {path} cannot be written");
-        return Some(Finding::failure(Check::Disk, "not writable", message).with_action(
-            Remedy::manual(format!(
-                "make the file system writable: `findmnt -T {path}` names it, and `dmesg` shows \
+        return Some(Problem::failure(Check::Disk, "not writable", message).advise(format!(
+            "make the file system writable: `findmnt -T {path}` names it, and `dmesg` shows \
              disk errors; repair and remount it, or use `become` if only permission is missing"
-            )),
-        ));
+        )));
     }
     (space.free_bytes < space.needed_bytes).then(|| {
         let free = format_mib(space.free_bytes);
         let message =
             format!("{path} needs {} of space, {free} are free", format_mib(space.needed_bytes));
-        Finding::failure(Check::Disk, format!("{free} free"), message)
-            .with_action(space_advice(space, mount))
+        Problem::failure(Check::Disk, format!("{free} free"), message)
+            .advise(space_advice(space, mount))
     })
 }
 
@@ -75,7 +73,7 @@ fn check_data_growth(
     host: &HostObservation,
     space: &SpaceObservation,
     mount: Option<&str>,
-) -> Finding {
+) -> Problem {
     let free_percent = percent(space.free_bytes, space.total_bytes);
     let value = format!("{} free", format_size(space.free_bytes));
     let action = space_advice(space, mount);
@@ -85,7 +83,7 @@ fn check_data_growth(
         && space.free_bytes < STORE_HEADROOM_BYTES
     {
         let message = format!("the disk under {} is full: {free_percent}% free", space.path);
-        return Finding::failure(Check::Disk, value, message).forceable().with_action(action);
+        return Problem::failure(Check::Disk, value, message).forceable().advise(action);
     } else if host.is_server() && space.free_bytes < STORE_HEADROOM_BYTES {
         format!(
             "free space is low: {} may grow to {}",
@@ -95,13 +93,13 @@ fn check_data_growth(
     } else if is_small && free_percent < DISK_LOW_PERCENT {
         format!("the disk under {} is filling up: {free_percent}% free", space.path)
     } else {
-        return Finding::passed(Check::Disk, value);
+        return Problem::passed(Check::Disk, value);
     };
-    Finding::warning(Check::Disk, value, message).with_action(action)
+    Problem::warning(Check::Disk, value, message).advise(action)
 }
 
 /// Warns before the kubelet evicts pods, which it does by percentage, however large the disk is.
-pub(super) fn check_eviction(host: &HostObservation, mount: Option<&str>) -> Option<Finding> {
+pub(super) fn check_eviction(host: &HostObservation, mount: Option<&str>) -> Option<Problem> {
     let space = host.spaces.iter().find(|space| space.grows)?;
     let free_percent = percent(space.free_bytes, space.total_bytes);
     (free_percent < DISK_LOW_PERCENT).then(|| {
@@ -110,8 +108,8 @@ pub(super) fn check_eviction(host: &HostObservation, mount: Option<&str>) -> Opt
              below {DISK_FULL_PERCENT}%",
             space.path
         );
-        Finding::warning(Check::Disk, format!("{free_percent}% free"), message)
-            .with_action(space_advice(space, mount))
+        Problem::warning(Check::Disk, format!("{free_percent}% free"), message)
+            .advise(space_advice(space, mount))
     })
 }
 
@@ -125,22 +123,19 @@ fn attach(host: &str, points: &str) -> Remedy {
 }
 
 /// Describes a node that does not start until `points` are mounted on its `host`, if there are any.
-pub fn check_awaited_mounts(host: &str, points: &[String]) -> Option<Finding> {
+pub fn check_awaited_mounts(host: &str, points: &[String]) -> Option<Problem> {
     let points = Some(points.join(" and ")).filter(|it| !it.is_empty())?;
     let message = format!("its node waits for {points} to be mounted");
     let remedy = attach(host, &points).or_if(RELEASE);
     let why = "a node that started without the disk would give its applications an empty directory";
-    Some(Finding {
-        why,
-        ..Finding::failure(Check::Disk, "not mounted", message).with_action(remedy)
-    })
+    Some(Problem::failure(Check::Disk, "not mounted", message).advise(remedy).with_impact(why))
 }
 
 /// Checks the disks without which a node keeps running.
 pub(super) fn check_lost_mounts(
     host: &HostObservation,
     inspection: &HostInspection,
-) -> Vec<Finding> {
+) -> Vec<Problem> {
     // `check_mount` has the advice for the disk of the node's own data.
     let lost =
         inspection.lost_mounts.iter().filter(|it| inspection.missing_mount.as_ref() != Some(it));
@@ -151,10 +146,7 @@ pub(super) fn check_lost_mounts(
         );
         let restart = Remedy::manual("delete the pods that use it").because("they do not see a new mount");
         let remedy = attach(&host.name, point).then(restart).or_if(RELEASE);
-        Finding {
-            why: HIDDEN,
-            ..Finding::failure(Check::Disk, "not mounted", message).with_action(remedy)
-        }
+        Problem::failure(Check::Disk, "not mounted", message).advise(remedy).with_impact(HIDDEN)
     });
     let is_named = |point: &&String| {
         let all = inspection.lost_mounts.iter().chain(&inspection.awaited_mounts);
@@ -165,7 +157,7 @@ pub(super) fn check_lost_mounts(
             let message = format!("{point} is not mounted, so no snapshot is saved on that disk");
             let remedy = attach(&host.name, point)
                 .or_if("it is lost, change `etcd-snapshot-dir` in `config`");
-            Finding::failure(Check::Snapshots, "not mounted", message).with_action(remedy)
+            Problem::failure(Check::Snapshots, "not mounted", message).advise(remedy)
         });
     volumes
         .chain(snapshots)
@@ -188,25 +180,25 @@ pub fn explain_hand_mount(host: &str, point: &str) -> (String, Remedy) {
     (message, remedy)
 }
 
-fn hand_mount(host: &str, point: &str) -> Finding {
+fn hand_mount(host: &str, point: &str) -> Problem {
     let (message, remedy) = explain_hand_mount(host, point);
-    Finding { why: HIDDEN, ..Finding::warning(Check::Disk, "by hand", message).with_action(remedy) }
+    Problem::warning(Check::Disk, "by hand", message).advise(remedy).with_impact(HIDDEN)
 }
 
-fn pod_below_mount([namespace, name, point]: &[String; 3]) -> Finding {
+fn pod_below_mount([namespace, name, point]: &[String; 3]) -> Problem {
     let message = format!(
         "the pod {namespace}/{name} has started before {point} was mounted, and uses the directory below that disk"
     );
     let remedy = Remedy::manual("copy what you need of its new files out of the pod").then(
         Remedy::delete_object(namespace, "Pod", name).because("only a new pod sees the disk"),
     );
-    Finding { why: HIDDEN, ..Finding::failure(Check::Disk, "hidden", message).with_action(remedy) }
+    Problem::failure(Check::Disk, "hidden", message).advise(remedy).with_impact(HIDDEN)
 }
 
 /// Checks that the data disk is mounted. Otherwise a server would join again on the disk below it,
 /// and the next mount would bring back the data of the member that it has replaced. After a boot, the
 /// node also waits for the disks of its volumes.
-pub(super) fn check_mount(host: &HostObservation, inspection: &HostInspection) -> Option<Finding> {
+pub(super) fn check_mount(host: &HostObservation, inspection: &HostInspection) -> Option<Problem> {
     if host.view.is_none() && !inspection.awaited_mounts.is_empty() {
         return check_awaited_mounts(&host.name, &inspection.awaited_mounts);
     }
@@ -221,12 +213,12 @@ pub(super) fn check_mount(host: &HostObservation, inspection: &HostInspection) -
     let mount = format!("{program} {}", shell_words::join(arguments));
     let message = format!("{source} has a disk for the node's data, but {point} is not mounted");
     Some(if host.disk.is_some() {
-        Finding::warning(Check::Disk, "not mounted", message)
-            .with_action(Remedy::manual(release).because("mounting it would hide the current data"))
+        Problem::warning(Check::Disk, "not mounted", message)
+            .advise(Remedy::manual(release).because("mounting it would hide the current data"))
     } else {
         let remedy = Remedy::manual(format!("mount it: `{mount}`"));
-        let finding = Finding::failure(Check::Disk, "not mounted", message)
-            .with_action(remedy.or_if(format!("the disk is lost, {release}")));
+        let finding = Problem::failure(Check::Disk, "not mounted", message)
+            .advise(remedy.or_if(format!("the disk is lost, {release}")));
         // The disk of a node that has been installed may hold its data.
         let is_installed = host.service.as_ref().is_some_and(|it| it.exists);
         if is_installed { finding } else { finding.forceable() }
@@ -234,44 +226,44 @@ pub(super) fn check_mount(host: &HostObservation, inspection: &HostInspection) -
 }
 
 /// Checks the inodes. A file system that allocates them on demand reports a total of zero.
-pub(super) fn check_inodes(host: &HostObservation, inspection: &HostInspection) -> Option<Finding> {
+pub(super) fn check_inodes(host: &HostObservation, inspection: &HostInspection) -> Option<Problem> {
     let (total, free) = inspection.inodes?;
     let (path, value) = (&host.data_dir, format!("{free} inodes free"));
     let message =
         |state| format!("the disk under {path} is {state}: {free} of {total} inodes are free");
     let finding = match percent(free, total) {
-        0 => Finding::failure(Check::Disk, value, message("full")),
-        1..DISK_LOW_PERCENT => Finding::warning(Check::Disk, value, message("filling up")),
+        0 => Problem::failure(Check::Disk, value, message("full")),
+        1..DISK_LOW_PERCENT => Problem::warning(Check::Disk, value, message("filling up")),
         _ => return None,
     };
-    Some(finding.with_action(Remedy::manual(format!(
+    Some(finding.advise(format!(
         "free up inodes by deleting unneeded files: `df -i {path}` names the file system"
-    ))))
+    )))
 }
 
 /// Warns if the next snapshot, which may be as large as the store, does not fit.
 pub(super) fn check_snapshot_space(
     host: &HostObservation,
     inspection: &HostInspection,
-) -> Option<Finding> {
+) -> Option<Problem> {
     let (path, free) = inspection.snapshot_space.as_ref()?;
     let needed = host.view.as_ref()?.members.iter().filter_map(|member| member.db_bytes).max()?;
     (*free < needed).then(|| {
         let (free, needed) = (format_size(*free), format_size(needed));
         let message = format!("{path} has {free} free, but a snapshot may need {needed}");
-        Finding::warning(Check::Snapshots, format!("{free} free"), message)
-            .with_action(Remedy::manual(format!("free up space: `df -h {path}` shows the usage")))
+        Problem::warning(Check::Snapshots, format!("{free} free"), message)
+            .advise(format!("free up space: `df -h {path}` shows the usage"))
     })
 }
 
-fn check_speed(host: &HostObservation, speed: &Result<DiskSpeed, String>) -> Finding {
+fn check_speed(host: &HostObservation, speed: &Result<DiskSpeed, String>) -> Problem {
     let speed = match speed {
         Ok(speed) => speed,
-        Err(reason) => return Finding::unknown(Check::DiskSpeed, reason.clone()),
+        Err(reason) => return Problem::unknown(Check::DiskSpeed, reason.clone()),
     };
     let value = format!("p99 {}", format_ms(speed.p99_us));
     if speed.p99_us <= FSYNC_GOOD_US {
-        return Finding::passed(Check::DiskSpeed, value);
+        return Problem::passed(Check::DiskSpeed, value);
     }
     let message = format!(
         "p99 fsync latency is {} (median {}, maximum {}); it should be under {}",
@@ -281,20 +273,21 @@ fn check_speed(host: &HostObservation, speed: &Result<DiskSpeed, String>) -> Fin
         format_ms(FSYNC_GOOD_US),
     );
     let finding = if speed.p99_us <= FSYNC_REFUSED_US || host.is_lab() {
-        Finding::warning(Check::DiskSpeed, value, message)
+        Problem::warning(Check::DiskSpeed, value, message)
     } else {
-        Finding::failure(Check::DiskSpeed, value, message).forceable()
+        Problem::failure(Check::DiskSpeed, value, message).forceable()
     };
-    finding.with_action(Remedy::manual(format!(
+    finding.advise(format!(
         "put {} on an SSD with power-loss protection, or on a dedicated disk",
         host.data_dir
-    )))
+    ))
 }
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_core::problem::Severity;
+
     use super::*;
-    use crate::checks::Severity;
     use crate::checks::limits::MIB;
     use crate::layout::Role;
     use crate::protocol::Facts;
@@ -404,7 +397,7 @@ mod tests {
         for needed in [0, GIB] {
             let host =
                 server(vec![SpaceObservation { grows: true, ..space("/srv/k3sup", needed, MIB) }]);
-            let action = check(&host, Some("/srv")).remove(0).action.unwrap();
+            let action = check(&host, Some("/srv")).remove(0).remedy.to_string();
             assert!(action.contains("`du -xh /srv |"), "{action}");
         }
     }

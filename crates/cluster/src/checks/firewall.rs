@@ -1,13 +1,14 @@
 //! Checks that a host's firewall admits pods. Probes between hosts cannot show that.
 
-use super::finding::{Check, Finding};
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem};
+
 use super::inspection::HostInspection;
-use super::remedy::Remedy;
 
 /// Parts of a listing which show that the user admits pods by other means than their network.
 const OTHER_RULES: [&str; 3] = ["allow (incoming)", "cni0", "10.0.0.0/8"];
 
-pub(super) fn check(inspection: &HostInspection) -> Option<Finding> {
+pub(super) fn check(inspection: &HostInspection) -> Option<Problem> {
     let firewall = inspection.firewall.as_ref().filter(|firewall| !firewall.is_managed)?;
     let (_, pods) = inspection.cluster_networks.iter().find(|(key, _)| *key == "cluster-cidr")?;
     if firewall.rules.contains(pods) || OTHER_RULES.iter().any(|it| firewall.rules.contains(it)) {
@@ -18,9 +19,9 @@ pub(super) fn check(inspection: &HostInspection) -> Option<Finding> {
         "{program} is active and has no rule for the pod network {pods}; `firewall: true` adds the \
          cluster's rules"
     );
-    let finding = Finding::warning(Check::Network, program, message)
-        .with_action(Remedy::manual("set `firewall: true` in the inventory").then(Remedy::up()));
-    Some(Finding { why: "pods connect to the API servers and kubelets on the hosts", ..finding })
+    let finding = Problem::warning(Check::Network, program, message)
+        .advise(Remedy::manual("set `firewall: true` in the inventory").then(Remedy::up()));
+    Some(finding.with_impact("pods connect to the API servers and kubelets on the hosts"))
 }
 
 #[cfg(test)]

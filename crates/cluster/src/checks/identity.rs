@@ -3,42 +3,42 @@
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_core::problem::{Check, Problem};
+
 use super::cluster_facts::{ClusterFacts, HostObservation};
-use super::finding::{Check, Finding};
-use super::remedy::Remedy;
 
 /// Returns one finding for each value that a host shares, or a passing finding if it shares none.
-pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
+pub(super) fn check(cluster: &ClusterFacts) -> Vec<Problem> {
     let address = |host: &HostObservation| host.node_ip.clone();
     let machine =
         |host: &HostObservation| host.facts.as_ref().map(|facts| facts.machine_id.clone());
     let hostname = |host: &HostObservation| host.facts.as_ref().map(|facts| facts.hostname.clone());
     let mut findings = find_duplicates(cluster, &address, |value, others| {
         let message = format!("its address {value} is also used by {others}");
-        Finding::failure(Check::Identity, value, message).forceable().with_action(Remedy::manual(
+        Problem::failure(Check::Identity, value, message).forceable().advise(
             "set `node_ip` to each host's own address, or remove one host from the inventory",
-        ))
+        )
     });
     findings.extend(find_duplicates(cluster, &machine, |value, others| {
         let short = value.get(..8).unwrap_or(value);
         let message = format!("its machine id {short}… is also used by {others}: they are clones");
         let action = "generate a new machine ID with `rm /etc/machine-id && systemd-machine-id-setup`, \
              then reboot";
-        Finding::failure(Check::Identity, format!("id {short}"), message)
+        Problem::failure(Check::Identity, format!("id {short}"), message)
             .forceable()
-            .with_action(Remedy::manual(action))
+            .advise(action)
     }));
     findings.extend(find_duplicates(cluster, &hostname, |value, others| {
         let message = format!("its host name {value} is also used by {others}");
-        Finding::warning(Check::Identity, value, message).with_action(Remedy::manual(
+        Problem::warning(Check::Identity, value, message).advise(
             "give each host a unique name with `hostnamectl set-hostname`; nodes are \
                  named as in the inventory",
-        ))
+        )
     }));
     for host in cluster.hosts.iter().filter(|host| host.facts.is_some()) {
-        let is_unique = !findings.iter().any(|finding| finding.host.as_ref() == Some(&host.name));
+        let is_unique = !findings.iter().any(|finding| finding.host() == Some(&host.name));
         if is_unique {
-            findings.push(Finding::passed(Check::Identity, "unique").for_host(&host.name));
+            findings.push(Problem::passed(Check::Identity, "unique").on(&host.name));
         }
     }
     findings
@@ -48,8 +48,8 @@ pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
 fn find_duplicates(
     cluster: &ClusterFacts,
     value_of: &dyn Fn(&HostObservation) -> Option<String>,
-    make_finding: impl Fn(&str, &str) -> Finding,
-) -> Vec<Finding> {
+    make_finding: impl Fn(&str, &str) -> Problem,
+) -> Vec<Problem> {
     let mut owners: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for host in &cluster.hosts {
         if let Some(value) = value_of(host).filter(|value| !value.is_empty()) {
@@ -60,7 +60,7 @@ fn find_duplicates(
     for (value, names) in owners.iter().filter(|(_, names)| names.len() > 1) {
         for name in names {
             let others: Vec<&str> = names.iter().filter(|other| *other != name).copied().collect();
-            findings.push(make_finding(value, &others.join(", ")).for_host(name));
+            findings.push(make_finding(value, &others.join(", ")).on(name));
         }
     }
     findings
@@ -68,8 +68,9 @@ fn find_duplicates(
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_core::problem::Severity;
+
     use super::*;
-    use crate::checks::Severity;
     use crate::protocol::Facts;
 
     fn host(name: &str, hostname: &str, machine_id: &str, address: &str) -> HostObservation {
@@ -87,7 +88,8 @@ mod tests {
 
     fn summarize(hosts: Vec<HostObservation>) -> Vec<(String, Severity, String)> {
         let findings = check(&ClusterFacts { hosts, ..ClusterFacts::default() });
-        let summarize = |found: Finding| (found.host.unwrap(), found.severity, found.message);
+        let summarize =
+            |found: Problem| (found.host().unwrap().to_owned(), found.severity, found.message);
         findings.into_iter().map(summarize).collect()
     }
 

@@ -1,10 +1,11 @@
 //! Checks the files and the service from which a node starts. A running node hides their faults
 //! until its next restart.
 
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem};
+
 use super::cluster_facts::{ClusterFacts, HostObservation};
-use super::finding::{Check, Finding};
 use super::inspection::{FileFault, FileKind, HostInspection};
-use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
 use super::text::format_duration;
 use crate::layout::Distribution;
@@ -21,14 +22,14 @@ pub(super) fn check(
     cluster: &ClusterFacts,
     host: &HostObservation,
     inspection: &HostInspection,
-) -> Vec<Diagnostic> {
+) -> Vec<Problem> {
     let mut findings = Vec::from_iter(check_name(cluster, host, inspection));
     findings.extend(inspection.file_faults.iter().map(|it| file_finding(host, inspection, it)));
     findings.extend(check_credentials(cluster, host, inspection));
     findings.extend(inspection.overrides.iter().map(|message| {
         let remedy =
             Remedy::manual("delete the key from that file").then(Remedy::restart(&host.name));
-        Finding::warning(Check::Node, "overridden", message).with_remedy(remedy)
+        Problem::warning(Check::Node, "overridden", message).advise(remedy)
     }));
     let is_disabled = host.service.as_ref().is_some_and(|it| it.exists && !it.enabled);
     if is_disabled && inspection.file_faults.is_empty() && inspection.fence.is_none() {
@@ -38,21 +39,20 @@ pub(super) fn check(
         inspection.replaced_files.first().filter(|_| inspection.file_faults.is_empty())
     {
         let message = format!("it still runs files that an update has replaced, such as {file}");
-        findings.push(
-            Finding::warning(Check::Node, "outdated", message).with_remedy(restart_remedy(host)),
-        );
+        findings
+            .push(Problem::warning(Check::Node, "outdated", message).advise(restart_remedy(host)));
     }
     findings.extend(check_restarts(host, inspection));
     if inspection.pending_handlers > 0 {
         let message = "a run changed files, and was interrupted before it had restarted and checked their service";
         let remedy = Remedy::up().or_if("it was another command, run that again instead");
-        findings.push(Finding::warning(Check::Node, "interrupted", message).with_remedy(remedy));
+        findings.push(Problem::warning(Check::Node, "interrupted", message).advise(remedy));
     }
     findings
 }
 
 /// Reports a node that is ready now, but keeps ending. One that is not ready has its own finding.
-fn check_restarts(host: &HostObservation, inspection: &HostInspection) -> Option<Diagnostic> {
+fn check_restarts(host: &HostObservation, inspection: &HostInspection) -> Option<Problem> {
     let (count, age_s) = inspection.restarts.filter(|_| host.is_ready())?;
     (count > RESTARTS_TOLERATED && age_s < RESTART_MEMORY_S).then(|| {
         let (service, age) = (&host.service_name, format_duration(age_s));
@@ -62,20 +62,16 @@ fn check_restarts(host: &HostObservation, inspection: &HostInspection) -> Option
             "remove the cause, which the log of {service} or, for a lack of memory, `dmesg` shows"
         ));
         let remedy = remedy.then(Remedy::restart(&host.name));
-        Finding::warning(Check::Node, "crashing", message).with_remedy(remedy)
+        Problem::warning(Check::Node, "crashing", message).advise(remedy)
     })
 }
 
-pub(super) fn disabled_finding(check: Check, service: &str) -> Diagnostic {
+pub(super) fn disabled_finding(check: Check, service: &str) -> Problem {
     let message = format!("its service {service} is disabled, so it does not start at boot");
-    Finding::warning(check, "disabled", message).with_remedy(Remedy::up())
+    Problem::warning(check, "disabled", message).advise(Remedy::up())
 }
 
-fn file_finding(
-    host: &HostObservation,
-    inspection: &HostInspection,
-    fault: &FileFault,
-) -> Diagnostic {
+fn file_finding(host: &HostObservation, inspection: &HostInspection, fault: &FileFault) -> Problem {
     let name = &host.name;
     let (path, kind, state) = match fault {
         FileFault::Missing(path, kind) => (path, *kind, "missing".to_owned()),
@@ -86,7 +82,7 @@ fn file_finding(
                 "{path} has changed: K3s does not start again if it is newer than the datastore's \
                  copy and differs from it"
             );
-            return Finding::warning(Check::Node, "passwd", message).with_remedy(Remedy::up());
+            return Problem::warning(Check::Node, "passwd", message).advise(Remedy::up());
         }
     };
     let noun = match kind {
@@ -113,7 +109,7 @@ fn file_finding(
         }
         _ => Remedy::up(),
     };
-    Finding::failure(Check::Node, noun, format!("its {noun} {path} is {state}")).with_remedy(remedy)
+    Problem::failure(Check::Node, noun, format!("its {noun} {path} is {state}")).advise(remedy)
 }
 
 /// Describes the damaged and missing certificates and keys: either those of the built-in node's CAs,
@@ -163,7 +159,7 @@ fn check_credentials(
     cluster: &ClusterFacts,
     host: &HostObservation,
     inspection: &HostInspection,
-) -> Option<Diagnostic> {
+) -> Option<Problem> {
     let faults = credential_faults(cluster, host, inspection, false);
     let (_, value) = faults.first()?;
     let damaged = faults.iter().filter(|(_, state)| *state == "damaged");
@@ -183,8 +179,8 @@ fn check_credentials(
         };
         remedy = Remedy::manual(step).then(remedy);
     }
-    let finding = Finding::failure(Check::Certificates, *value, describe_credentials(&faults));
-    Some(finding.with_remedy(remedy))
+    let finding = Problem::failure(Check::Certificates, *value, describe_credentials(&faults));
+    Some(finding.advise(remedy))
 }
 
 /// Returns whether a file of K3s is the same on all servers, so that its datastore has a copy.
@@ -202,7 +198,7 @@ fn check_name(
     cluster: &ClusterFacts,
     host: &HostObservation,
     inspection: &HostInspection,
-) -> Option<Diagnostic> {
+) -> Option<Problem> {
     let (name, address) = (&inspection.node_name, host.node_ip.as_ref()?);
     let is_other_host = |node: &str| cluster.host_of(node).is_some_and(|it| it.name != host.name);
     let mut nodes = best_view(cluster).filter(|_| inspection.is_adopted)?.nodes.iter();
@@ -213,5 +209,5 @@ fn check_name(
     let remedy = Remedy::manual(format!("set the host name of {} back to {old}", host.name))
         .then(restart_remedy(host))
         .or_if(format!("the new name is intended, run `k3sup-rs remove {old}`"));
-    Some(Finding::failure(Check::Identity, "renamed", message).with_remedy(remedy))
+    Some(Problem::failure(Check::Identity, "renamed", message).advise(remedy))
 }

@@ -1,29 +1,29 @@
 //! Checks whether there is a leader, how often it changed, and the likely cause of the changes.
 //! `Symptoms` holds the findings of earlier checks, from which the causes are taken.
 
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem, Severity};
 use k3sup_rs_core::quorum::quorum;
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::counters::Counters;
-use super::finding::{Check, Finding, Severity};
 use super::limits::{
     COMMIT_GOOD_US, FSYNC_GOOD_US, LEADER_CHANGES_WARNED_PER_HOUR, LEADER_WINDOW_S,
 };
-use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
 use super::symptoms::{SLOWDOWN_CAUSES, Symptoms};
 use super::text::{format_duration, format_ms};
 
 /// Checks the disk latency of running members, using their own metrics.
-pub(super) fn check_disk_latency(cluster: &ClusterFacts) -> Vec<Diagnostic> {
+pub(super) fn check_disk_latency(cluster: &ClusterFacts) -> Vec<Problem> {
     let check_host = |host: &HostObservation| {
         let counters = host.counters.as_ref()?;
-        check_write_latency(host, counters).map(|finding| finding.for_host(&host.name))
+        check_write_latency(host, counters).map(|finding| finding.on(&host.name))
     };
     cluster.servers().filter_map(check_host).collect()
 }
 
-fn check_write_latency(host: &HostObservation, counters: &Counters) -> Option<Diagnostic> {
+fn check_write_latency(host: &HostObservation, counters: &Counters) -> Option<Problem> {
     let fsync = counters.fsync.p99_us().filter(|p99| *p99 > FSYNC_GOOD_US);
     let commit = counters.commit.p99_us().filter(|p99| *p99 > COMMIT_GOOD_US);
     let (subject, p99_us, good_us) = match (fsync, commit) {
@@ -36,15 +36,15 @@ fn check_write_latency(host: &HostObservation, counters: &Counters) -> Option<Di
         format_ms(p99_us),
         format_ms(good_us)
     );
-    let finding = Finding::warning(Check::DiskSpeed, format!("p99 {}", format_ms(p99_us)), message);
-    Some(finding.with_remedy(Remedy::manual(format!(
+    let finding = Problem::warning(Check::DiskSpeed, format!("p99 {}", format_ms(p99_us)), message);
+    Some(finding.advise(format!(
         "`iostat -x 1` on {} shows other disk activity; put {} on a dedicated SSD",
         host.name, host.data_dir
-    ))))
+    )))
 }
 
 /// Checks that there is a leader and that it is stable.
-pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Diagnostic> {
+pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Problem> {
     let mut findings = Vec::new();
     findings.extend(check_leader_present(cluster, symptoms));
     findings.extend(check_leader_changes(cluster, symptoms));
@@ -52,7 +52,7 @@ pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Diag
 }
 
 /// Detects a healthy majority that has no leader.
-fn check_leader_present(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Diagnostic> {
+fn check_leader_present(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Problem> {
     let view = best_view(cluster).filter(|view| view.leader_id.is_none())?;
     let voters = view.members.iter().filter(|member| member.voter);
     let healthy = voters.clone().filter(|member| member.healthy).count();
@@ -61,7 +61,7 @@ fn check_leader_present(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Opti
     }
     let message =
         format!("there is no leader although a majority responds; {}", causes(cluster, symptoms));
-    Some(Finding::failure(Check::Leader, "none", message).with_remedy(Remedy::up()))
+    Some(Problem::failure(Check::Leader, "none", message).advise(Remedy::up()))
 }
 
 /// The new leaders that one member has seen. It also counts the same one after each loss of contact.
@@ -78,7 +78,7 @@ impl Witness<'_> {
 }
 
 /// Blames the cluster for what a majority has seen, and a member for what only it has.
-fn check_leader_changes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Diagnostic> {
+fn check_leader_changes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Problem> {
     let mut witnesses: Vec<Witness<'_>> = Vec::new();
     for host in cluster.servers() {
         let Some(counters) = host.counters.as_ref().filter(|it| it.started_unix_s > 0) else {
@@ -104,7 +104,7 @@ fn check_leader_changes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<
             format!("the leader changed {count} times in {time}; {}", causes(cluster, symptoms));
         let remedy =
             Remedy::manual("remove the cause; `k3sup-rs logs --since 1h` shows each change");
-        return vec![Finding::warning(Check::Leader, value, message).with_remedy(remedy)];
+        return vec![Problem::warning(Check::Leader, value, message).advise(remedy)];
     }
     // The others may have started after the changes that an older member remembers.
     let is_cut_off = |it: &&Witness<'_>| {
@@ -119,11 +119,11 @@ fn check_leader_changes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<
                 format_duration(*uptime_s)
             );
             let remedy = Remedy::manual(format!("check the network link and the load of {host}"));
-            Finding::warning(Check::Leader, format!("{losses} losses"), message)
-                .for_host(host)
-                .with_remedy(remedy)
+            Problem::warning(Check::Leader, format!("{losses} losses"), message)
+                .on(host)
+                .advise(remedy)
         });
-    std::iter::once(Finding::passed(Check::Leader, value).into()).chain(losses).collect()
+    std::iter::once(Problem::passed(Check::Leader, value)).chain(losses).collect()
 }
 
 /// Returns the severity of `count` leader changes within `uptime_s` seconds.
@@ -205,16 +205,16 @@ mod tests {
         let hosts = vec![server("s1", 0, 3600), server("s2", 0, 3500), server("s3", 8, 3600)];
         let mut findings = check(&cluster(hosts), &Symptoms(&[]));
         findings.retain(|finding| finding.severity != Severity::Good);
-        let lines: Vec<String> = findings.iter().map(|finding| finding.line()).collect();
+        let lines: Vec<String> = findings.iter().map(Problem::line).collect();
         assert_eq!(lines, ["s3: it has lost contact with the leader 8 times in 60 min"]);
     }
 
     #[test]
     fn the_likely_cause_is_named() {
         let hosts = vec![server("s1", 8, 3600), server("s2", 1, 300), server("s3", 8, 3600)];
-        let slow = Finding::warning(Check::DiskSpeed, "", "its disk is slow").for_host("s3");
-        let fine = Finding::passed(Check::Network, "").for_host("s1");
-        let elsewhere = Finding::failure(Check::Ports, "", "a port is taken").for_host("s1");
+        let slow = Problem::warning(Check::DiskSpeed, "", "its disk is slow").on("s3");
+        let fine = Problem::passed(Check::Network, "").on("s1");
+        let elsewhere = Problem::failure(Check::Ports, "", "a port is taken").on("s1");
         let finding =
             check(&cluster(hosts), &Symptoms(&[slow, fine, elsewhere].map(Into::into))).remove(0);
         assert_eq!(

@@ -1,7 +1,7 @@
 //! Checks whether the link of a node's address keeps going down.
 
-use super::finding::{Check, Finding};
-use super::remedy::Remedy;
+use k3sup_rs_core::problem::{Check, Problem};
+
 use super::text::format_duration;
 
 /// A boot and a new cable each take a link down once.
@@ -37,7 +37,7 @@ impl LinkInspection {
 }
 
 /// Warns about a link that goes down more than once a day.
-pub(super) fn check(link: &LinkInspection) -> Option<Finding> {
+pub(super) fn check(link: &LinkInspection) -> Option<Problem> {
     let LinkInspection { interface, losses, uptime_s } = link;
     (*losses > LOSSES_TOLERATED.max(uptime_s / DAY_S)).then(|| {
         let message = format!(
@@ -48,8 +48,7 @@ pub(super) fn check(link: &LinkInspection) -> Option<Finding> {
             "check its cable, its switch port and its power saving; `dmesg -T | grep {interface}` \
              shows the times"
         );
-        Finding::warning(Check::Network, format!("{losses} link losses"), message)
-            .with_action(Remedy::manual(step))
+        Problem::warning(Check::Network, format!("{losses} link losses"), message).advise(step)
     })
 }
 

@@ -1,14 +1,15 @@
 //! Checks one host's operating system, CPUs, memory, ports and default route. A `forceable` finding
 //! can be overridden with `--force`, and a `fixable` one is fixed by `preflight --fix`.
 
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem};
+
 use super::boot::{MEMORY_CONTROL_GROUP, is_raspberry_pi};
 use super::cluster_facts::{ClusterFacts, HostObservation};
-use super::finding::{Check, Finding};
 use super::limits::{
     AGENT_MEMORY_BYTES, LOAD_PER_CPU_MILLI, MEMORY_AVAILABLE_MIN_BYTES, SERVER_CPUS,
     SERVER_MEMORY_BYTES,
 };
-use super::remedy::Remedy;
 use super::text::format_size;
 use crate::layout::Role;
 use crate::profile::Profile;
@@ -19,7 +20,7 @@ use crate::rolling::skew::Version;
 const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
 
 /// Runs all checks of this module.
-pub(super) fn check(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Finding> {
+pub(super) fn check(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Problem> {
     let mut findings = Vec::new();
     if let Some(facts) = &host.facts {
         findings.push(check_system(facts));
@@ -36,24 +37,23 @@ pub(super) fn check(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Findi
     findings
 }
 
-fn check_system(facts: &Facts) -> Finding {
+fn check_system(facts: &Facts) -> Problem {
     let os = format!("{} {}", facts.os_id, facts.os_version);
     let value = format!("{} {}", os.trim(), facts.architecture);
     if facts.service_manager == "none" {
         let message = "neither systemd nor OpenRC is running, so the node cannot be started";
-        return Finding::failure(Check::System, value, message).with_action(Remedy::manual(
-            "use a machine that was booted with systemd or OpenRC, not a plain container",
-        ));
+        return Problem::failure(Check::System, value, message)
+            .advise("use a machine that was booted with systemd or OpenRC, not a plain container");
     }
     if !ARCHITECTURES.contains(&facts.architecture.as_str()) {
         let message = format!("the architecture {} is untested", facts.architecture);
-        return Finding::warning(Check::System, value, message)
-            .with_action(Remedy::manual("use a machine with x86_64 or aarch64"));
+        return Problem::warning(Check::System, value, message)
+            .advise("use a machine with x86_64 or aarch64");
     }
-    Finding::passed(Check::System, value)
+    Problem::passed(Check::System, value)
 }
 
-fn check_processors(host: &HostObservation, facts: &Facts) -> Finding {
+fn check_processors(host: &HostObservation, facts: &Facts) -> Problem {
     let load = host.vitals.map(|vitals| vitals.load_milli);
     let value = match load {
         Some(load) => format!("{}, load {}.{}", facts.cpus, load / 1000, load % 1000 / 100),
@@ -62,16 +62,15 @@ fn check_processors(host: &HostObservation, facts: &Facts) -> Finding {
     if host.is_server() && facts.cpus < SERVER_CPUS {
         let message =
             format!("a server needs {SERVER_CPUS} CPUs, but this host has {}", facts.cpus);
-        return Finding::warning(Check::Processors, value, message)
-            .with_action(Remedy::manual("add a CPU to the machine"));
+        return Problem::warning(Check::Processors, value, message)
+            .advise("add a CPU to the machine");
     }
     if is_overloaded(host) {
         let message = "the CPUs are overloaded";
-        return Finding::warning(Check::Processors, value, message).with_action(Remedy::manual(
-            "`top` shows the busy processes; move them, or add CPUs to the machine",
-        ));
+        return Problem::warning(Check::Processors, value, message)
+            .advise("`top` shows the busy processes; move them, or add CPUs to the machine");
     }
-    Finding::passed(Check::Processors, value)
+    Problem::passed(Check::Processors, value)
 }
 
 /// Returns whether the load exceeds what the host's CPUs can handle.
@@ -80,7 +79,7 @@ pub(super) fn is_overloaded(host: &HostObservation) -> bool {
     vitals.load_milli > LOAD_PER_CPU_MILLI * u64::from(facts.cpus.max(1))
 }
 
-fn check_memory(host: &HostObservation, facts: &Facts) -> Finding {
+fn check_memory(host: &HostObservation, facts: &Facts) -> Problem {
     let available = host.vitals.map(|vitals| vitals.memory_available_bytes);
     let value = format_size(facts.memory_bytes);
     let (required_bytes, requirement) = match host.role {
@@ -89,21 +88,19 @@ fn check_memory(host: &HostObservation, facts: &Facts) -> Finding {
     };
     if facts.memory_bytes < required_bytes {
         let message = format!("{requirement} of memory, but this host has {value}");
-        return Finding::warning(Check::Memory, value, message)
-            .with_action(Remedy::manual("give the machine more memory"));
+        return Problem::warning(Check::Memory, value, message)
+            .advise("give the machine more memory");
     }
     if let Some(available) = available.filter(|available| *available < MEMORY_AVAILABLE_MIN_BYTES) {
         let message = format!("only {} of memory are left", format_size(available));
-        return Finding::warning(
+        return Problem::warning(
             Check::Memory,
             format!("{} left", format_size(available)),
             message,
         )
-        .with_action(Remedy::manual(
-            "free up memory: `ps aux --sort -rss | head` shows the largest processes",
-        ));
+        .advise("free up memory: `ps aux --sort -rss | head` shows the largest processes");
     }
-    Finding::passed(Check::Memory, value)
+    Problem::passed(Check::Memory, value)
 }
 
 /// Checks the cgroups for a `version` of Kubernetes. Lab hosts run no kubelet, so they are skipped.
@@ -112,7 +109,7 @@ pub(super) fn check_cgroups(
     host: &HostObservation,
     facts: &Facts,
     version: Option<Version>,
-) -> Option<Finding> {
+) -> Option<Problem> {
     let cgroups = facts.cgroups?;
     if host.is_lab() {
         return None;
@@ -120,7 +117,7 @@ pub(super) fn check_cgroups(
     let value = format!("v{}", cgroups.version);
     if !cgroups.memory {
         let message = "the memory cgroup is disabled in the kernel, so containers cannot start";
-        let cgroups = Finding::failure(Check::ControlGroups, "no memory", message);
+        let cgroups = Problem::failure(Check::ControlGroups, "no memory", message);
         return Some(if is_raspberry_pi(facts) {
             let fix = Remedy::run("preflight --fix");
             let action = if host.view.is_some() {
@@ -129,12 +126,12 @@ pub(super) fn check_cgroups(
             } else {
                 fix.which("enables it and reboots the machine")
             };
-            cgroups.with_action(action).fixable()
+            cgroups.advise(action).fixable()
         } else {
-            cgroups.with_action(Remedy::manual(format!(
+            cgroups.advise(format!(
                 "add `{MEMORY_CONTROL_GROUP}` to the kernel command line, and reboot the \
                      machine"
-            )))
+            ))
         });
     }
     // A new host gets the cluster's version. The warning comes one minor version before it matters.
@@ -143,38 +140,33 @@ pub(super) fn check_cgroups(
     let is_old_version = version.is_some() && version < Version::parse("1.34.0");
     if cgroups.version == 1 && !is_old_version {
         let message = "the host uses cgroup v1, on which Kubernetes 1.35 and later does not start";
-        return Some(Finding::warning(Check::ControlGroups, value, message).with_action(
-            Remedy::manual(
-                "boot the host with `systemd.unified_cgroup_hierarchy=1` on the kernel \
+        return Some(Problem::warning(Check::ControlGroups, value, message).advise(
+            "boot the host with `systemd.unified_cgroup_hierarchy=1` on the kernel \
                  command line, or use a newer system. If it must stay on cgroup v1, set \
                  `kubelet_config: {failCgroupV1: false}` and apply that before any upgrade",
-            ),
         ));
     }
-    Some(Finding::passed(Check::ControlGroups, value))
+    Some(Problem::passed(Check::ControlGroups, value))
 }
 
-fn check_default_route(cluster: &ClusterFacts, facts: &Facts) -> Finding {
+fn check_default_route(cluster: &ClusterFacts, facts: &Facts) -> Problem {
     if facts.default_address.is_some() {
         let interface = facts.default_interface.as_deref().unwrap_or("yes");
-        return Finding::passed(Check::Route, interface);
+        return Problem::passed(Check::Route, interface);
     }
     let message = "there is no default route";
     let action = "add a default route to the host's network configuration, so that every boot sets it; \
          without a router, use any free address of the node's network as the gateway";
     if Profile::of(cluster.distribution).needs_default_route {
-        return Finding::failure(Check::Route, "none", message)
-            .forceable()
-            .with_action(Remedy::manual(action));
+        return Problem::failure(Check::Route, "none", message).forceable().advise(action);
     }
-    Finding::warning(Check::Route, "none", message).with_action(Remedy::manual(
-        "set `node_ip` for this host if its detected address is not the right one",
-    ))
+    Problem::warning(Check::Route, "none", message)
+        .advise("set `node_ip` for this host if its detected address is not the right one")
 }
 
-fn ports(host: &HostObservation) -> Vec<Finding> {
+fn ports(host: &HostObservation) -> Vec<Problem> {
     let Some(ports) = &host.ports else { return Vec::new() };
-    let mut findings: Vec<Finding> = Vec::new();
+    let mut findings: Vec<Problem> = Vec::new();
     for observation in ports {
         let Some(holder) = &observation.taken_by else { continue };
         let message = format!("port {} is taken by {holder}", observation.port);
@@ -184,24 +176,23 @@ fn ports(host: &HostObservation) -> Vec<Finding> {
                 "stop that process on {} (`ss -ltnp 'sport = :{}'` identifies it)",
                 host.name, observation.port
             );
-            findings.push(
-                Finding::failure(Check::Ports, value, message).with_action(Remedy::manual(action)),
-            );
+            findings.push(Problem::failure(Check::Ports, value, message).advise(action));
         }
     }
     if findings.is_empty() {
         let mut numbers: Vec<u16> = ports.iter().map(|observation| observation.port).collect();
         numbers.sort_unstable();
         numbers.dedup();
-        findings.push(Finding::passed(Check::Ports, format!("{} free", numbers.len())));
+        findings.push(Problem::passed(Check::Ports, format!("{} free", numbers.len())));
     }
     findings
 }
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_core::problem::Severity;
+
     use super::*;
-    use crate::checks::Severity;
     use crate::checks::cluster_facts::PortObservation;
     use crate::checks::limits::MIB;
     use crate::layout::Distribution;
@@ -302,10 +293,10 @@ mod tests {
         let found = check(&k3s, &off);
         let found = found.iter().find(|found| found.check == Check::ControlGroups).unwrap();
         assert!(found.stops(true), "it cannot be forced");
-        assert!(found.fixable && found.action.as_ref().unwrap().contains("--fix"), "{found:?}");
+        assert!(found.is_fixable && found.remedy.to_string().contains("--fix"), "{found:?}");
         let other = check(&k3s, &with(2, false, ""));
         let other = other.iter().find(|found| found.check == Check::ControlGroups).unwrap();
-        assert!(!other.fixable, "its boot loader is not known: {other:?}");
+        assert!(!other.is_fixable, "its boot loader is not known: {other:?}");
         let severity = |host: &HostObservation| finding_for(&k3s, host, Check::ControlGroups).0;
         assert_eq!(severity(&with(2, true, pi)), Severity::Good);
         assert_eq!(severity(&with(1, true, "")), Severity::Warning);
@@ -344,7 +335,7 @@ mod tests {
         let nginx = Some("nginx (pid 8)");
         host.ports = Some(vec![seen(2379, nginx), seen(2379, nginx), seen(2380, None)]);
         let found = check(&ClusterFacts::default(), &host);
-        let found: Vec<&Finding> =
+        let found: Vec<&Problem> =
             found.iter().filter(|found| found.check == Check::Ports).collect();
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].message, "port 2379 is taken by nginx (pid 8)");

@@ -1,13 +1,13 @@
 //! Checks whether each server can still use its data, and chooses the repair that loses the least.
 
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem};
 use k3sup_rs_core::quorum::quorum;
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
-use super::finding::{Check, Finding};
 use super::inspection::{HostInspection, Inspections};
 use super::installation::{credential_faults, describe_credentials};
 use super::nodes::last_failure;
-use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
 use crate::layout::Distribution;
 use crate::profile::Profile;
@@ -28,11 +28,11 @@ pub(super) fn check(
     cluster: &ClusterFacts,
     host: &HostObservation,
     inspection: &HostInspection,
-) -> Option<Diagnostic> {
-    let failure = |value, message: String| Finding::failure(Check::Data, value, message);
+) -> Option<Problem> {
+    let failure = |value, message: String| Problem::failure(Check::Data, value, message);
     if let Some(fence) = &inspection.fence {
         let message = format!("it is fenced by an operation that has not ended: {}", fence.reason);
-        return Some(failure("fenced", message).with_remedy(Remedy::up()));
+        return Some(failure("fenced", message).advise(Remedy::up()));
     }
     let name = &host.name;
     let replace = Remedy::replace(name);
@@ -42,10 +42,10 @@ pub(super) fn check(
             let message =
                 format!("{} has no data of the store: it is empty or lost", host.data_dir);
             let remedy = Remedy::up().or_if("the disk is only unmounted, mount it first");
-            failure("lost", message).with_remedy(remedy)
+            failure("lost", message).advise(remedy)
         }
         DataFault::Removed => {
-            failure("removed", "its member was removed from the cluster".to_owned()).with_remedy(
+            failure("removed", "its member was removed from the cluster".to_owned()).advise(
                 Remedy::up()
                     .or_if(format!("{name} should stay out, delete it from the inventory instead")),
             )
@@ -56,12 +56,12 @@ pub(super) fn check(
             } else {
                 Remedy::up().then(replace).because("that needs the other servers to run")
             };
-            failure("damaged", format!("its store is damaged: {reason}")).with_remedy(remedy)
+            failure("damaged", format!("its store is damaged: {reason}")).advise(remedy)
         }
         DataFault::Authorities(message) if can_replace => {
-            failure("damaged", message).with_remedy(replace)
+            failure("damaged", message).advise(replace)
         }
-        DataFault::Authorities(message) => failure("damaged", message).with_remedy(
+        DataFault::Authorities(message) => failure("damaged", message).advise(
             Remedy::manual(format!("copy these files to {name} from another server or a backup"))
                 .then(Remedy::up())
                 .or(Remedy::run("restore latest").when("there is no copy")),

@@ -27,7 +27,7 @@ mod machine;
 mod member_data;
 mod network;
 pub(crate) mod nodes;
-mod remedy;
+
 pub mod requirements;
 mod routes;
 pub(crate) mod secrets;
@@ -45,47 +45,46 @@ pub use cluster_facts::{
 };
 pub use diagnosis::diagnose;
 pub use disks::{check_awaited_mounts, explain_hand_mount};
-pub use finding::{Check, Finding, Severity, exit_code, refusal};
+pub use finding::Finding;
 pub use inspection::{
     BalancerInspection, FileFault, FileKind, FirewallInspection, HostInspection, Inspections,
 };
 pub use installation::is_shared_credential;
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::{Check, Problem, refuse};
 pub use link::{LINK_SCRIPT, LinkInspection};
 pub use network::{NetworkTopology, RequiredPort};
 pub use nodes::is_bolt_error;
-pub(crate) use remedy::{Diagnostic, Remedy};
+
 pub use secrets::{check_secrets, plain_secrets};
 
-use crate::health::ClusterHealth;
 use crate::layout::Distribution;
 
 /// Returns the problems that prevent a cluster from working, now or later.
-pub fn preflight(cluster: &ClusterFacts) -> Vec<Finding> {
-    preflight_with(cluster, &Inspections::new())
-}
-
-/// Like [`preflight`], with the checks that depend on `inspections`.
-pub fn preflight_with(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Finding> {
+pub fn preflight(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Problem> {
     let mut findings = common_checks(cluster, inspections);
     findings.extend(data::check(cluster));
-    for action in findings.iter_mut().filter_map(|finding| finding.action.as_mut()) {
-        *action = cluster.complete_commands(action);
-    }
     sort_findings(cluster, findings)
 }
 
-/// Like [`diagnose`], from `cluster` alone.
-pub fn doctor(cluster: &ClusterFacts) -> Vec<Finding> {
-    diagnose(cluster, &Inspections::new(), Vec::new(), &ClusterHealth::default())
+/// Fails if any of `problems` keeps a node from starting. `force` is whether the user passed `--force`.
+pub fn refuse_start(
+    problems: impl IntoIterator<Item = Problem>,
+    force: bool,
+) -> Result<(), Failure> {
+    let unchanged = "nothing was changed on any host; fix this and run the same command again";
+    let blocking = problems.into_iter().filter(|problem| problem.stops(force));
+    refuse(blocking.map(|problem| problem.unchanged(unchanged)))
 }
 
 /// Runs the checks shared by `preflight` and `doctor`. An unreachable host (`lost` holds the
 /// reason) gets one failure instead of the per-host checks.
-fn common_checks(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Finding> {
+fn common_checks(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Problem> {
     let mut findings = Vec::new();
     for host in &cluster.hosts {
         if let Some(reason) = &host.lost {
-            findings.push(unreachable_finding(cluster, host, reason).for_host(&host.name));
+            findings.push(unreachable_finding(cluster, host, reason).on(&host.name));
             continue;
         }
         let inspection = inspections.get(&host.name);
@@ -111,17 +110,15 @@ fn common_checks(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Findi
             );
             host_findings.push(routes::check(cluster, inspection));
         }
-        findings.push(Finding::passed(Check::Reach, "yes").for_host(&host.name));
-        findings.extend(
-            host_findings.into_iter().flatten().map(|finding| finding.for_host(&host.name)),
-        );
+        findings.push(Problem::passed(Check::Reach, "yes").on(&host.name));
+        findings.extend(host_findings.into_iter().flatten().map(|finding| finding.on(&host.name)));
     }
     findings.extend(clock::check(cluster));
     findings.extend(identity::check(cluster));
     findings
 }
 
-fn unreachable_finding(cluster: &ClusterFacts, host: &HostObservation, reason: &str) -> Finding {
+fn unreachable_finding(cluster: &ClusterFacts, host: &HostObservation, reason: &str) -> Problem {
     let mut remedy = unreachable_host_action(host);
     let left_out = cluster.left_out_servers();
     // A single built-in server learns of the restore when it starts, and stops itself.
@@ -134,23 +131,22 @@ fn unreachable_finding(cluster: &ClusterFacts, host: &HostObservation, reason: &
             .when("a restore or recovery has left it out")
             .or(remedy.when("it is a new machine"));
     }
-    Finding::failure(Check::Reach, "no", format!("it cannot be reached: {reason}"))
-        .with_action(remedy)
+    Problem::failure(Check::Reach, "no", format!("it cannot be reached: {reason}")).advise(remedy)
 }
 
 /// Returns the recommended action for an unreachable host.
 fn unreachable_host_action(host: &HostObservation) -> Remedy {
     match &host.lost_hint {
-        Some(hint) => Remedy::from_hint(hint),
+        Some(hint) => Remedy::manual(hint),
         None => Remedy::manual(format!("check that `ssh {}` works", host.name)),
     }
 }
 
 /// Sorts findings by host in inventory order, with cluster-wide findings first, and then by check.
-fn sort_findings(cluster: &ClusterFacts, mut findings: Vec<Finding>) -> Vec<Finding> {
-    let host_index = |finding: &Finding| {
-        let name = finding.host.as_ref()?;
-        cluster.hosts.iter().position(|host| host.name == *name)
+fn sort_findings(cluster: &ClusterFacts, mut findings: Vec<Problem>) -> Vec<Problem> {
+    let host_index = |finding: &Problem| {
+        let name = finding.host()?;
+        cluster.hosts.iter().position(|host| host.name == name)
     };
     findings.sort_by_key(|finding| (host_index(finding), finding.check));
     findings

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
+use k3sup_rs_core::problem::{Check, Problem};
 
 use super::cluster_facts::{ClusterFacts, HostObservation, ProbeObservation};
-use super::finding::{Check, Finding};
 use super::inspection::Inspections;
 use super::limits::RTT_WARNED_US;
-use super::remedy::Remedy;
 use super::text::format_ms;
 use crate::layout::{Distribution, Role};
 use crate::profile::Profile;
@@ -62,7 +61,7 @@ impl NetworkTopology {
 }
 
 /// Checks the network from the point of view of `host`.
-pub(super) fn check(host: &HostObservation) -> Vec<Finding> {
+pub(super) fn check(host: &HostObservation) -> Vec<Problem> {
     if host.probes.is_empty() {
         return Vec::new();
     }
@@ -70,7 +69,7 @@ pub(super) fn check(host: &HostObservation) -> Vec<Finding> {
     if findings.is_empty() {
         let count = host.probes.len();
         let tried = host.probes.iter().filter(|probe| !is_unknown(probe)).count();
-        findings.push(Finding::passed(Check::Network, format!("{tried}/{count}")));
+        findings.push(Problem::passed(Check::Network, format!("{tried}/{count}")));
     }
     findings.extend(check_round_trip(host));
     findings
@@ -82,7 +81,7 @@ fn is_unknown(probe: &ProbeObservation) -> bool {
 }
 
 /// Returns one finding for each target host and kind of failure, listing the ports.
-fn failed_probe_findings(host: &HostObservation) -> Vec<Finding> {
+fn failed_probe_findings(host: &HostObservation) -> Vec<Problem> {
     let mut failed: BTreeMap<(&str, String), Vec<&ProbeObservation>> = BTreeMap::new();
     for probe in &host.probes {
         if let Some(reason) = failure_reason(probe) {
@@ -110,16 +109,14 @@ fn failed_probe_findings(host: &HostObservation) -> Vec<Finding> {
         } else {
             action
         };
-        Finding::failure(Check::Network, value.clone(), message)
-            .forceable()
-            .with_action(Remedy::manual(action))
+        Problem::failure(Check::Network, value.clone(), message).forceable().advise(action)
     };
     failed.iter().map(finding).collect()
 }
 
 /// Reports the failed probes of a running cluster on the host that is likely to block them: the
 /// source if it reaches a port nowhere although others do, and otherwise the target.
-pub(super) fn blocked_ports(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Finding> {
+pub(super) fn blocked_ports(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Problem> {
     let probes =
         || cluster.hosts.iter().flat_map(|it| it.probes.iter().map(move |probe| (it, probe)));
     let reached = || probes().filter(|(_, it)| matches!(it.reached, ProbeOutcome::Yes { .. }));
@@ -149,8 +146,8 @@ pub(super) fn blocked_ports(cluster: &ClusterFacts, inspections: &Inspections) -
              (security groups, nftables, ufw, firewalld)"
         );
         let action = if is_mtu { mtu_action(from, to) } else { action };
-        let finding = Finding::failure(Check::Network, format!("{ports} blocked"), message);
-        findings.push(finding.forceable().with_action(Remedy::manual(action)).for_host(host));
+        let finding = Problem::failure(Check::Network, format!("{ports} blocked"), message);
+        findings.push(finding.forceable().advise(action).on(host));
     }
     findings
 }
@@ -200,11 +197,11 @@ pub(super) fn longest_rtt_us(host: &HostObservation) -> Option<(&str, u64)> {
     shortest.into_iter().max_by_key(|(_, rtt)| *rtt)
 }
 
-fn check_round_trip(host: &HostObservation) -> Option<Finding> {
+fn check_round_trip(host: &HostObservation) -> Option<Problem> {
     let (to, rtt_us) = longest_rtt_us(host).filter(|_| host.is_server())?;
     let value = format_ms(rtt_us);
     if rtt_us <= RTT_WARNED_US {
-        return Some(Finding::passed(Check::RoundTrip, value));
+        return Some(Problem::passed(Check::RoundTrip, value));
     }
     let message = format!(
         "a round trip to {to} takes {value}; it should be under {}",
@@ -216,7 +213,7 @@ fn check_round_trip(host: &HostObservation) -> Option<Finding> {
          [heartbeat-interval={heartbeat_ms}, election-timeout={}]`",
         heartbeat_ms * 10,
     );
-    Some(Finding::warning(Check::RoundTrip, value, message).with_action(Remedy::manual(action)))
+    Some(Problem::warning(Check::RoundTrip, value, message).advise(action))
 }
 
 #[cfg(test)]

@@ -2,12 +2,13 @@
 //! reason that it is unreachable, and its `last_words` are the last log lines of its service.
 //! `Symptoms` holds the findings of earlier checks, which may be the cause.
 
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem};
+
 use super::cluster_facts::{ClusterFacts, HostObservation};
-use super::finding::{Check, Finding};
 use super::inspection::Inspections;
 use super::limits::SETTLED_AFTER_S;
 use super::machine::is_overloaded;
-use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
 use super::symptoms::{OUTAGE_CAUSES, Symptoms, cause_suffix};
 use crate::k3s::causes::LogCause;
@@ -32,7 +33,7 @@ pub(super) fn check(
     cluster: &ClusterFacts,
     inspections: &Inspections,
     symptoms: &Symptoms<'_>,
-) -> Vec<Diagnostic> {
+) -> Vec<Problem> {
     let has_node = |host: &&HostObservation| {
         matches!(host.role, Some(Role::Server | Role::Agent)) && host.lost.is_none()
     };
@@ -41,24 +42,24 @@ pub(super) fn check(
         let node = check_node(cluster, host, inspections, symptoms);
         let findings =
             std::iter::once(node).chain(further_crashes(host)).chain(check_components(host));
-        findings.map(|finding| finding.for_host(&host.name)).collect::<Vec<_>>()
+        findings.map(|finding| finding.on(&host.name)).collect::<Vec<_>>()
     };
     hosts.flat_map(check_host).collect()
 }
 
 /// Checks the Kubernetes components of a built-in node.
-fn check_components(host: &HostObservation) -> Option<Diagnostic> {
+fn check_components(host: &HostObservation) -> Option<Problem> {
     let kubernetes = host.view.as_ref()?.kubernetes.as_ref()?;
     Some(match &kubernetes.problem {
-        None => Finding::passed(Check::Kubernetes, &kubernetes.version).into(),
+        None => Problem::passed(Check::Kubernetes, &kubernetes.version),
         Some(problem) if is_runtime_database_error(problem) => damaged_runtime(host, problem),
         Some(problem) if problem.contains("address already in use") => {
             let step = format!(
                 "on {}, stop the process that has this port (`ss -ltnp` names it)",
                 host.name
             );
-            Finding::failure(Check::Kubernetes, "unhealthy", problem)
-                .with_remedy(Remedy::manual(step).then(Remedy::up()))
+            Problem::failure(Check::Kubernetes, "unhealthy", problem)
+                .advise(Remedy::manual(step).then(Remedy::up()))
         }
         Some(problem) => {
             let mut remedy = remedy_for_unknown_error();
@@ -68,13 +69,13 @@ fn check_components(host: &HostObservation) -> Option<Diagnostic> {
                     host.name
                 ));
             }
-            Finding::failure(Check::Kubernetes, "unhealthy", problem).with_remedy(remedy)
+            Problem::failure(Check::Kubernetes, "unhealthy", problem).advise(remedy)
         }
     })
 }
 
 /// Reports the components that crash behind the first unhealthy one, which may only be slow.
-fn further_crashes(host: &HostObservation) -> Vec<Diagnostic> {
+fn further_crashes(host: &HostObservation) -> Vec<Problem> {
     let components = host.view.iter().flat_map(|it| &it.kubernetes).flat_map(|it| &it.components);
     let unhealthy = components.filter(|it| it.problem.is_some());
     // The kubelet ends without its runtime.
@@ -86,22 +87,22 @@ fn further_crashes(host: &HostObservation) -> Vec<Diagnostic> {
         Some(if is_runtime_database_error(&problem) {
             damaged_runtime(host, &problem)
         } else {
-            Finding::failure(Check::Kubernetes, "unhealthy", problem)
-                .with_remedy(remedy_for_unknown_error())
+            Problem::failure(Check::Kubernetes, "unhealthy", problem)
+                .advise(remedy_for_unknown_error())
         })
     });
     findings.collect()
 }
 
-fn damaged_runtime(host: &HostObservation, problem: &str) -> Diagnostic {
+fn damaged_runtime(host: &HostObservation, problem: &str) -> Problem {
     let step = format!(
         "on {}, run `k3sup-killall.sh` and move {}/agent/containerd aside, which holds only \
          images and containers",
         host.name, host.data_dir
     );
     let message = format!("containerd's database is damaged: {problem}");
-    Finding::failure(Check::Kubernetes, "unhealthy", message)
-        .with_remedy(Remedy::manual(step).then(Remedy::up()))
+    Problem::failure(Check::Kubernetes, "unhealthy", message)
+        .advise(Remedy::manual(step).then(Remedy::up()))
 }
 
 fn is_runtime_database_error(problem: &str) -> bool {
@@ -123,19 +124,19 @@ fn check_node(
     host: &HostObservation,
     inspections: &Inspections,
     symptoms: &Symptoms<'_>,
-) -> Diagnostic {
+) -> Problem {
     let inspection = inspections.get(&host.name);
     if let Some(pid) = inspection.and_then(|inspection| inspection.frozen_pid) {
         let message =
             format!("its node is frozen and does not respond: process {pid} is suspended");
-        return Finding::failure(Check::Node, "silent", message).with_remedy(Remedy::up());
+        return Problem::failure(Check::Node, "silent", message).advise(Remedy::up());
     }
     let (value, message) = match &host.view {
-        Some(view) if view.ready => return Finding::passed(Check::Node, "ready").into(),
+        Some(view) if view.ready => return Problem::passed(Check::Node, "ready"),
         Some(_) if is_stuck_behind(cluster, host) => {
             let message = "its store follows the leader but does not catch up, as when its log was \
                  deleted or its disk was rolled back";
-            return Finding::failure(Check::Node, "not ready", message).with_remedy(
+            return Problem::failure(Check::Node, "not ready", message).advise(
                 Remedy::replace(&host.name)
                     .or_if("`k3sup-rs status` shows its lag shrinking, wait instead"),
             );
@@ -156,7 +157,7 @@ fn check_node(
         }
     };
     let drop_ins = inspection.map_or_default(|it| it.foreign_drop_ins.as_slice());
-    Finding::failure(Check::Node, value, message).with_remedy(repair(cluster, host, drop_ins))
+    Problem::failure(Check::Node, value, message).advise(repair(cluster, host, drop_ins))
 }
 
 /// Returns the servers that are down, if that explains why `host` does not respond. Without a leader,
@@ -260,7 +261,7 @@ fn repair(cluster: &ClusterFacts, host: &HostObservation, foreign_drop_ins: &[St
         Remedy::manual(format!("check {files} on {name}, which `up` does not manage"))
     });
     if let Some(diagnosis) = cause.filter(|_| !host.logs_full_store()).map(LogCause::diagnosis) {
-        let remedy = Remedy::from_hint(&format!("{}: {}", diagnosis.cause, diagnosis.remedy));
+        let remedy = Remedy::manual(format!("{}: {}", diagnosis.cause, diagnosis.remedy));
         let others = check_drop_ins.map(|it| it.when("the cause is not in the inventory"));
         return others.into_iter().fold(remedy, Remedy::or);
     }
@@ -277,8 +278,9 @@ fn repair(cluster: &ClusterFacts, host: &HostObservation, foreign_drop_ins: &[St
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_core::problem::Severity;
+
     use super::*;
-    use crate::checks::Severity;
     use crate::protocol::ServiceFacts;
     use crate::view::ClusterView;
 
@@ -291,12 +293,8 @@ mod tests {
         }
     }
 
-    fn found(host: HostObservation, symptoms: &[Diagnostic]) -> Vec<Diagnostic> {
-        let cluster = ClusterFacts {
-            hosts: vec![host],
-            inventory: "inv.yaml".to_owned(),
-            ..ClusterFacts::default()
-        };
+    fn found(host: HostObservation, symptoms: &[Problem]) -> Vec<Problem> {
+        let cluster = ClusterFacts { hosts: vec![host], ..ClusterFacts::default() };
         check(&cluster, &Inspections::new(), &Symptoms(symptoms))
     }
 
@@ -336,10 +334,9 @@ mod tests {
             last_words: Some("one\nerror: cannot bind\nstopping\n".to_owned()),
             ..host()
         };
-        let taken =
-            Finding::failure(Check::Ports, "", "port 2380 is taken by nginx").for_host("s1");
-        let elsewhere = Finding::failure(Check::Ports, "", "port 1 is taken").for_host("s2");
-        let found = found(silent, &[taken.into(), elsewhere.into()]).remove(0);
+        let taken = Problem::failure(Check::Ports, "", "port 2380 is taken by nginx").on("s1");
+        let elsewhere = Problem::failure(Check::Ports, "", "port 1 is taken").on("s2");
+        let found = found(silent, &[taken, elsewhere]).remove(0);
         assert_eq!(
             found.message,
             "its service failed; likely because port 2380 is taken by nginx; it last failed with: error: \

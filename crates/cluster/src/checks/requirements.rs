@@ -3,10 +3,10 @@
 //!
 //! A finding is bad only if the requirement is new to the host, so a working cluster is not refused.
 
+use k3sup_rs_core::problem::{Check, Problem, Severity};
+
 use super::cluster_facts::{ClusterFacts, HostObservation};
-use super::finding::{Check, Finding, Severity};
 use super::machine::check_cgroups;
-use super::remedy::Remedy;
 use crate::layout::Distribution;
 use crate::rolling::skew::Version;
 
@@ -70,9 +70,9 @@ pub enum Prerequisite {
 
 impl KubeletInspection {
     /// Rates a violation of a requirement that applies from the release `since` on.
-    fn rate(&self, finding: Finding, since: Series) -> Finding {
+    fn rate(&self, finding: Problem, since: Series) -> Problem {
         if self.installed.is_some_and(|installed| installed.major_minor() >= since) {
-            return Finding { severity: Severity::Warning, ..finding };
+            return finding.rated(Severity::Warning);
         }
         finding.forceable()
     }
@@ -91,13 +91,13 @@ pub fn check(
     cluster: &ClusterFacts,
     host: &HostObservation,
     kubelet: &KubeletInspection,
-) -> Vec<Finding> {
+) -> Vec<Problem> {
     let target = kubelet.target.map_or(ALWAYS, Version::major_minor);
     let mut findings = Vec::from_iter(cgroups(cluster, host, kubelet, target));
     let missing = kubelet.missing.iter().map(|it| kubelet.rate(missing(*it, target), ALWAYS));
     let why = "the built-in node runs pods with the host's own runtime, libraries and kernel";
-    findings.extend(missing.chain(containerd(kubelet, target)).map(|it| Finding { why, ..it }));
-    findings.into_iter().map(|finding| finding.for_host(&host.name)).collect()
+    findings.extend(missing.chain(containerd(kubelet, target)).map(|it| it.with_impact(why)));
+    findings.into_iter().map(|finding| finding.on(&host.name)).collect()
 }
 
 fn cgroups(
@@ -105,21 +105,21 @@ fn cgroups(
     host: &HostObservation,
     kubelet: &KubeletInspection,
     target: Series,
-) -> Option<Finding> {
+) -> Option<Problem> {
     let facts = host.facts.as_ref()?;
     let finding = check_cgroups(cluster, host, facts, kubelet.target)?;
     Some(match facts.cgroups? {
         // Pods without a memory limit may work without it.
         cgroups if !cgroups.memory => kubelet.rate(finding, ALWAYS),
-        _ if kubelet.accepts_cgroup_v1 => Finding::passed(finding.check, finding.value),
+        _ if kubelet.accepts_cgroup_v1 => Problem::passed(finding.check, finding.value),
         cgroups if cgroups.version == 1 && target >= NEEDS_CGROUP_V2 => {
-            kubelet.rate(Finding { severity: Severity::Bad, ..finding }, NEEDS_CGROUP_V2)
+            kubelet.rate(finding.rated(Severity::Bad), NEEDS_CGROUP_V2)
         }
         _ => finding,
     })
 }
 
-fn containerd(kubelet: &KubeletInspection, target: Series) -> Option<Finding> {
+fn containerd(kubelet: &KubeletInspection, target: Series) -> Option<Problem> {
     let found = kubelet.containerd?;
     let unmet = |table: [(Series, Series); 2]| {
         table.into_iter().find(|(since, oldest)| target >= *since && found < *oldest)
@@ -130,20 +130,20 @@ fn containerd(kubelet: &KubeletInspection, target: Series) -> Option<Finding> {
     let value = format!("containerd {found}");
     let finding = if let Some((since, _)) = required {
         let message = format!("Kubernetes {target} does not start with {value}");
-        kubelet.rate(Finding::failure(Check::System, value, message), since)
+        kubelet.rate(Problem::failure(Check::System, value, message), since)
     } else {
         let message = format!("{value} is older than recommended for Kubernetes {target}");
-        Finding::warning(Check::System, value, message)
+        Problem::warning(Check::System, value, message)
     };
-    Some(finding.with_action(Remedy::manual(format!(
+    Some(finding.advise(format!(
         "install containerd {advised} or later, from a newer release of the system or as the \
          package containerd.io of Docker's repository"
-    ))))
+    )))
 }
 
 /// Returns the finding for a host of K3s, which starts without the module.
-pub(super) fn missing_bridge_filter() -> Finding {
-    Finding { severity: Severity::Warning, ..missing(Prerequisite::BridgeFilter, ALWAYS) }
+pub(super) fn missing_bridge_filter() -> Problem {
+    missing(Prerequisite::BridgeFilter, ALWAYS).rated(Severity::Warning)
 }
 
 /// Returns the finding for a `prerequisite` of the inventory. K3s starts without its policy, and a
@@ -152,18 +152,18 @@ pub(super) fn unmet(
     cluster: &ClusterFacts,
     host: &HostObservation,
     prerequisite: Prerequisite,
-) -> Finding {
+) -> Problem {
     let finding = missing(prerequisite, ALWAYS);
     // K3s supports SELinux, so the user may have a policy of their own for it.
     let may_work = cluster.distribution == Distribution::K3s
         && matches!(prerequisite, Prerequisite::SelinuxPolicy | Prerequisite::PermissiveSelinux);
     if may_work || host.view.is_some() {
-        return Finding { severity: Severity::Warning, ..finding };
+        return finding.rated(Severity::Warning);
     }
     finding.forceable()
 }
 
-fn missing(prerequisite: Prerequisite, target: Series) -> Finding {
+fn missing(prerequisite: Prerequisite, target: Series) -> Problem {
     let (value, message, action) = match prerequisite {
         Prerequisite::Containerd => (
             "no containerd",
@@ -215,9 +215,9 @@ fn missing(prerequisite: Prerequisite, target: Series) -> Finding {
         ),
     };
     if prerequisite == Prerequisite::Glibc && target > LAST_WITH_GLIBC {
-        return Finding::warning(Check::System, value, message).with_action(Remedy::manual(action));
+        return Problem::warning(Check::System, value, message).advise(action);
     }
-    Finding::failure(Check::System, value, message).with_action(Remedy::manual(action))
+    Problem::failure(Check::System, value, message).advise(action)
 }
 
 #[cfg(test)]

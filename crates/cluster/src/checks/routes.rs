@@ -2,10 +2,10 @@
 
 use std::net::Ipv4Addr;
 
+use k3sup_rs_core::problem::{Check, Problem};
+
 use super::cluster_facts::ClusterFacts;
-use super::finding::{Check, Finding};
 use super::inspection::HostInspection;
-use super::remedy::Remedy;
 
 /// The prefixes of the interfaces that network plugins create. `*` marks Calico's blackhole routes.
 const PLUGIN_INTERFACES: &[&str] = &[
@@ -49,7 +49,7 @@ impl<'a> Route<'a> {
 }
 
 /// Reports an interface that the settings choose for the pod network, and without which K3s exits.
-pub(super) fn check_interface(inspection: &HostInspection) -> Option<Finding> {
+pub(super) fn check_interface(inspection: &HostInspection) -> Option<Problem> {
     let (name, others) = inspection.missing_interface.as_ref()?;
     let message = format!("it has no interface {name}, which `flannel-iface` names");
     let action = format!(
@@ -57,12 +57,12 @@ pub(super) fn check_interface(inspection: &HostInspection) -> Option<Finding> {
         others.join(", ")
     );
     let why = "K3s sends the traffic of pods through this interface, and does not start without it";
-    let finding = Finding { why, ..Finding::failure(Check::Route, "no interface", message) };
-    Some(finding.with_action(Remedy::manual(action)).forceable())
+    let finding = Problem::failure(Check::Route, "no interface", message).with_impact(why);
+    Some(finding.advise(action).forceable())
 }
 
 /// Returns a warning for each route that overlaps a network of the cluster and is not part of it.
-pub(super) fn check(cluster: &ClusterFacts, inspection: &HostInspection) -> Vec<Finding> {
+pub(super) fn check(cluster: &ClusterFacts, inspection: &HostInspection) -> Vec<Problem> {
     let views = || cluster.hosts.iter().filter_map(|host| host.view.as_ref());
     let is_node = |address: String| {
         cluster.hosts.iter().any(|host| host.node_ip.as_ref() == Some(&address))
@@ -95,10 +95,7 @@ pub(super) fn check(cluster: &ClusterFacts, inspection: &HostInspection) -> Vec<
              another `{setting}` in `config`"
         );
         let why = "an address in both networks is reached in only one of them";
-        Some(
-            Finding { why, ..Finding::warning(Check::Route, "overlap", message) }
-                .with_action(Remedy::manual(action)),
-        )
+        Some(Problem::warning(Check::Route, "overlap", message).with_impact(why).advise(action))
     };
     let routes = inspection.route_table.lines().filter_map(Route::parse);
     routes.filter(is_foreign).filter_map(finding).collect()

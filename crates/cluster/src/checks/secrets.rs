@@ -1,7 +1,8 @@
 //! Checks that the datastore holds no Secret in plain text.
 
-use super::finding::{Check, Finding};
-use super::remedy::Remedy;
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem};
+
 use super::workloads::names;
 use crate::protocol::StoredSecrets;
 
@@ -14,31 +15,32 @@ pub fn plain_secrets(stored: &StoredSecrets) -> Option<String> {
 
 /// Returns the finding about the `stored` Secrets, or about the reason that they could not be read.
 /// `is_configured` says whether the inventory asks for encryption.
-pub fn check_secrets(stored: Result<&StoredSecrets, &str>, is_configured: bool) -> Option<Finding> {
+pub fn check_secrets(stored: Result<&StoredSecrets, &str>, is_configured: bool) -> Option<Problem> {
     let stored = match stored {
         Ok(stored) => stored,
-        Err(reason) => return is_configured.then(|| Finding::unknown(Check::Kubernetes, reason)),
+        Err(reason) => return is_configured.then(|| Problem::unknown(Check::Kubernetes, reason)),
     };
     let is_on = is_configured || stored.encrypted > 0;
     let Some(problem) = plain_secrets(stored) else {
-        return is_on.then(|| Finding::passed(Check::Kubernetes, "Secrets are encrypted"));
+        return is_on.then(|| Problem::passed(Check::Kubernetes, "Secrets are encrypted"));
     };
     let setting = if is_on {
         Remedy::default()
     } else {
         Remedy::manual("put `secrets-encryption: true` into `config` of all servers")
     };
-    Some(Finding {
-        why: "whoever can read a server's disk or a snapshot can read those Secrets",
-        ..Finding::warning(Check::Kubernetes, "Secrets in plain text", problem)
-            .with_action(setting.then(Remedy::run("secrets-encrypt enable")))
-    })
+    Some(
+        Problem::warning(Check::Kubernetes, "Secrets in plain text", problem)
+            .advise(setting.then(Remedy::run("secrets-encrypt enable")))
+            .with_impact("whoever can read a server's disk or a snapshot can read those Secrets"),
+    )
 }
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_core::problem::Severity;
+
     use super::*;
-    use crate::checks::Severity;
 
     #[test]
     fn only_the_stored_values_show_that_secrets_are_encrypted() {

@@ -2,28 +2,27 @@
 //! reason that it is unreachable. `Symptoms` holds the findings of earlier checks, which may be the
 //! cause of a member's problem.
 
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem, Severity};
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
-use super::finding::{Check, Finding, Severity};
 use super::limits::{
     LAG_BAD, LAG_WARNED, LEARNER_STUCK_AFTER_S, QUOTA_BAD_PERCENT, QUOTA_WARNED_PERCENT,
 };
 use super::nodes::describe_unresponsive;
-use super::remedy::{Diagnostic, Remedy};
 use super::symptoms::{SLOWDOWN_CAUSES, Symptoms, cause_suffix};
 use super::text::{format_duration, format_size, percent};
 use crate::safety::node_of;
 use crate::view::{ClusterView, MemberView};
 
 /// Runs all checks of this module.
-pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Diagnostic> {
+pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Problem> {
     let mut findings = Vec::new();
     match best_view(cluster) {
         None => findings.extend([
             no_response_finding(cluster),
-            Finding::unknown(Check::Members, "no server reports the members, alarms and quota")
-                .into(),
+            Problem::unknown(Check::Members, "no server reports the members, alarms and quota"),
         ]),
         // With an external datastore there are no members.
         Some(view) if view.members.is_empty() => {}
@@ -47,20 +46,20 @@ pub(super) fn best_view(cluster: &ClusterFacts) -> Option<&ClusterView> {
 }
 
 /// Returns the finding for a cluster in which no server responds.
-fn no_response_finding(cluster: &ClusterFacts) -> Diagnostic {
+fn no_response_finding(cluster: &ClusterFacts) -> Problem {
     if cluster.servers().all(|host| host.disk.is_none() && host.lost.is_none()) {
         let reason = "no server has data: there is no cluster yet";
-        return Finding::unknown(Check::Quorum, reason).with_remedy(Remedy::up());
+        return Problem::unknown(Check::Quorum, reason).advise(Remedy::up());
     }
     let message = if cluster.servers().all(|host| host.lost.is_some()) {
         "no server responds to this control node, so the state of the cluster is not known"
     } else {
         "no server responds: nothing can be read or written"
     };
-    Finding::failure(Check::Quorum, "none", message).with_remedy(Remedy::up())
+    Problem::failure(Check::Quorum, "none", message).advise(Remedy::up())
 }
 
-fn voters(view: &ClusterView) -> Diagnostic {
+fn voters(view: &ClusterView) -> Problem {
     let voters = view.members.iter().filter(|member| member.voter);
     let healthy = voters.clone().filter(|member| member.healthy).count();
     let voters = voters.count();
@@ -69,8 +68,8 @@ fn voters(view: &ClusterView) -> Diagnostic {
     let voter_summary = format!("{healthy} of {voters} voters are healthy, {needed} are needed");
     match fault_tolerance(voters, healthy) {
         None => {
-            Finding::failure(Check::Quorum, value, format!("the quorum is lost: {voter_summary}"))
-                .with_remedy(Remedy::up())
+            Problem::failure(Check::Quorum, value, format!("the quorum is lost: {voter_summary}"))
+                .advise(Remedy::up())
         }
         Some(0) if voters > 1 => {
             let message = format!("the cluster cannot survive another failure: {voter_summary}");
@@ -79,9 +78,9 @@ fn voters(view: &ClusterView) -> Diagnostic {
             } else {
                 Remedy::up()
             };
-            Finding::warning(Check::Quorum, value, message).with_remedy(remedy)
+            Problem::warning(Check::Quorum, value, message).advise(remedy)
         }
-        Some(_) => Finding::passed(Check::Quorum, value).into(),
+        Some(_) => Problem::passed(Check::Quorum, value),
     }
 }
 
@@ -90,13 +89,13 @@ fn check_member(
     view: &ClusterView,
     member: &MemberView,
     symptoms: &Symptoms<'_>,
-) -> Vec<Diagnostic> {
+) -> Vec<Problem> {
     let host = cluster.host_of_member(member);
     let node = host.map_or_else(|| node_of(&member.name), |host| &host.name);
     let mut findings = Vec::new();
     if member.voter {
         findings.push(if member.healthy {
-            Finding::passed(Check::Members, "healthy").into()
+            Problem::passed(Check::Members, "healthy")
         } else {
             member_down_finding(member, host, symptoms)
         });
@@ -105,8 +104,7 @@ fn check_member(
     }
     findings
         .extend(member.lag.filter(|_| member.healthy).map(|lag| check_lag(node, lag, symptoms)));
-    let assign_host =
-        |finding: Diagnostic| if host.is_some() { finding.for_host(node) } else { finding };
+    let assign_host = |finding: Problem| if host.is_some() { finding.on(node) } else { finding };
     findings.into_iter().map(assign_host).collect()
 }
 
@@ -118,7 +116,7 @@ fn member_down_finding(
     member: &MemberView,
     host: Option<&HostObservation>,
     symptoms: &Symptoms<'_>,
-) -> Diagnostic {
+) -> Problem {
     let name = display_name(member);
     let (cause, remedy) = match host {
         None => ("its host is not in the inventory".to_owned(), stray_member_remedy(member)),
@@ -137,7 +135,7 @@ fn member_down_finding(
         }
     };
     let message = format!("its member {name} is down: {cause}");
-    Finding::failure(Check::Members, "down", message).with_remedy(remedy)
+    Problem::failure(Check::Members, "down", message).advise(remedy)
 }
 
 /// Returns the advice for an unhealthy member that belongs to no host of the inventory.
@@ -159,7 +157,7 @@ fn check_learner(
     view: &ClusterView,
     member: &MemberView,
     symptoms: &Symptoms<'_>,
-) -> Diagnostic {
+) -> Problem {
     let name = display_name(member);
     let node = node_of(&member.name);
     let age_s = view.nodes.iter().find(|node_view| node_view.name == node);
@@ -170,7 +168,7 @@ fn check_learner(
     };
     if !member.healthy {
         let message = format!("its member {name} is a learner that does not respond: it is stuck");
-        return Finding::failure(Check::Learners, "stuck", message).with_remedy(remedy);
+        return Problem::failure(Check::Learners, "stuck", message).advise(remedy);
     }
     if age_s.is_some_and(|age| age > LEARNER_STUCK_AFTER_S) {
         let cause = symptoms.causes_on(node, SLOWDOWN_CAUSES);
@@ -181,30 +179,28 @@ fn check_learner(
             format_duration(age_s.unwrap_or(0)),
             cause_suffix(cause.as_deref())
         );
-        return Finding::failure(Check::Learners, "stuck", message).with_remedy(remedy);
+        return Problem::failure(Check::Learners, "stuck", message).advise(remedy);
     }
-    Finding::passed(Check::Learners, "catching up").into()
+    Problem::passed(Check::Learners, "catching up")
 }
 
-fn check_lag(node: &str, lag: u64, symptoms: &Symptoms<'_>) -> Diagnostic {
+fn check_lag(node: &str, lag: u64, symptoms: &Symptoms<'_>) -> Problem {
     let value = lag.to_string();
     if lag < LAG_WARNED {
-        return Finding::passed(Check::Lag, value).into();
+        return Problem::passed(Check::Lag, value);
     }
     let cause = symptoms.causes_on(node, SLOWDOWN_CAUSES);
     let message = format!("its member is {lag} entries behind{}", cause_suffix(cause.as_deref()));
     let finding = if lag < LAG_BAD {
-        Finding::warning(Check::Lag, value, message)
+        Problem::warning(Check::Lag, value, message)
     } else {
-        Finding::failure(Check::Lag, value, message)
+        Problem::failure(Check::Lag, value, message)
     };
-    finding.with_remedy(Remedy::manual(
-        "check again in a minute: a member that was offline catches up automatically",
-    ))
+    finding.advise("check again in a minute: a member that was offline catches up automatically")
 }
 
 /// Reports each alarm once, however many servers report it.
-fn alarms(cluster: &ClusterFacts) -> Vec<Diagnostic> {
+fn alarms(cluster: &ClusterFacts) -> Vec<Problem> {
     let mut alarms: Vec<&str> = cluster
         .servers()
         .filter_map(|host| host.view.as_ref())
@@ -214,7 +210,7 @@ fn alarms(cluster: &ClusterFacts) -> Vec<Diagnostic> {
     alarms.dedup();
     let finding = |alarm: &&str| {
         let message = format!("the alarm {alarm} is active");
-        let result = Finding::failure(Check::Alarms, *alarm, message);
+        let result = Problem::failure(Check::Alarms, *alarm, message);
         if alarm.starts_with("NOSPACE") {
             let sizes = cluster.servers().filter_map(|host| host.counters.as_ref());
             let largest = sizes.max_by_key(|counters| counters.store_bytes);
@@ -223,54 +219,52 @@ fn alarms(cluster: &ClusterFacts) -> Vec<Diagnostic> {
                 format!(": the store uses {} of {}", format_size(used), format_size(quota))
             });
             let message = format!("{}{}", result.message, evidence.unwrap_or_default());
-            let result = Finding { message, ..result };
-            return result.with_remedy(Remedy::defrag());
+            let result = result.map_message(|_| message);
+            return result.advise(Remedy::defrag());
         }
         let mut members = best_view(cluster).into_iter().flat_map(|view| &view.members);
         let member = members.find(|it| it.hex_id().is_some_and(|id| alarm.ends_with(id)));
         let disarm = Remedy::manual("clear the alarm with `etcdctl alarm disarm`");
         match member.and_then(|member| cluster.host_of_member(member)) {
-            Some(HostObservation { name, .. }) => result.for_host(name).with_remedy(
+            Some(HostObservation { name, .. }) => result.on(name).advise(
                 disarm
                     .then(Remedy::replace(name))
                     .because("its data differs from that of the others"),
             ),
-            None => result.with_remedy(disarm),
+            None => result.advise(disarm),
         }
     };
-    let mut result: Vec<Diagnostic> = alarms.iter().map(finding).collect();
+    let mut result: Vec<Problem> = alarms.iter().map(finding).collect();
     // A K3s that keeps crashing reports no alarms, but its log has the error.
     if best_view(cluster).is_none() && cluster.servers().any(HostObservation::logs_full_store) {
         let message = "the store has reached its quota and refuses all writes (`database space \
                        exceeded` in the servers' logs)";
-        result.push(
-            Finding::failure(Check::Alarms, "NOSPACE", message).with_remedy(Remedy::defrag()),
-        );
+        result.push(Problem::failure(Check::Alarms, "NOSPACE", message).advise(Remedy::defrag()));
     }
     if result.is_empty() && best_view(cluster).is_some() {
-        return vec![Finding::passed(Check::Alarms, "none").into()];
+        return vec![Problem::passed(Check::Alarms, "none")];
     }
     result
 }
 
-fn quota(host: &HostObservation) -> Option<Diagnostic> {
+fn quota(host: &HostObservation) -> Option<Problem> {
     let counters = host.counters.as_ref().filter(|counters| counters.quota_bytes > 0)?;
     let used_percent = percent(counters.store_bytes, counters.quota_bytes);
     let value = format!("{used_percent}% of {}", format_size(counters.quota_bytes));
     let severity = match used_percent {
         QUOTA_BAD_PERCENT.. => Severity::Bad,
         QUOTA_WARNED_PERCENT.. => Severity::Warning,
-        _ => return Some(Finding::passed(Check::Quota, value).for_host(&host.name).into()),
+        _ => return Some(Problem::passed(Check::Quota, value).on(&host.name)),
     };
     let message = format!(
         "its store uses {} of its {} quota",
         format_size(counters.store_bytes),
         format_size(counters.quota_bytes)
     );
-    let finding = Finding { severity, ..Finding::warning(Check::Quota, value, message) };
+    let finding = Problem::warning(Check::Quota, value, message).rated(severity);
     let remedy = Remedy::run("defrag")
         .or_if("that frees too little, raise `etcd-arg: [quota-backend-bytes=…]` on all servers");
-    Some(finding.with_remedy(remedy).for_host(&host.name))
+    Some(finding.advise(remedy).on(&host.name))
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Uses earlier findings as the likely causes of later ones.
 
-use super::finding::{Check, Severity};
-use super::remedy::Diagnostic;
+use k3sup_rs_core::problem::{Check, Problem, Severity};
 
 /// The checks whose failure can slow a member down or cause leader loss.
 pub(super) const SLOWDOWN_CAUSES: &[Check] = &[
@@ -19,16 +18,16 @@ pub(super) const OUTAGE_CAUSES: &[Check] =
     &[Check::Certificates, Check::Disk, Check::Ports, Check::Clock, Check::Network, Check::Memory];
 
 /// Findings that may be causes.
-pub(super) struct Symptoms<'a>(pub(super) &'a [Diagnostic]);
+pub(super) struct Symptoms<'a>(pub(super) &'a [Problem]);
 
 impl Symptoms<'_> {
     /// Joins the messages of the problems that `checks` found on `host`. Returns `None` if there
     /// are none.
     pub(super) fn causes_on(&self, host: &str, checks: &[Check]) -> Option<String> {
-        let is_cause = |finding: &&Diagnostic| {
+        let is_cause = |finding: &&Problem| {
             finding.severity >= Severity::Warning
                 && checks.contains(&finding.check)
-                && finding.host.as_deref() == Some(host)
+                && finding.host() == Some(host)
         };
         let texts: Vec<&str> =
             self.0.iter().filter(is_cause).map(|finding| finding.message.as_str()).collect();

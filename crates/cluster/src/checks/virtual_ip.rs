@@ -1,13 +1,14 @@
 //! Checks the servers' virtual IP, `api_vip`.
 
-use super::finding::{Check, Finding};
-use super::remedy::Remedy;
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem};
+
 use crate::virtual_ip::{
     SERVICE, SYSTEM_CONFIG_FILE, VirtualIp, VirtualIpHost, interface_addresses, is_subnet_boundary,
 };
 
 /// Returns the reasons that the servers cannot hold the address.
-pub fn check_settings(vip: &VirtualIp<'_>) -> Vec<Finding> {
+pub fn check_settings(vip: &VirtualIp<'_>) -> Vec<Problem> {
     let address = vip.address;
     let conflicts = vip.servers.iter().chain(&vip.others).filter_map(|host| {
         let problem = match host.reserved.iter().find(|(_, other)| *other == address) {
@@ -29,17 +30,17 @@ pub fn check_settings(vip: &VirtualIp<'_>) -> Vec<Finding> {
 }
 
 /// Returns the finding that the machine with the MAC address `mac` has answered `host`.
-pub fn in_use(vip: &VirtualIp<'_>, host: &str, mac: &str) -> Finding {
+pub fn in_use(vip: &VirtualIp<'_>, host: &str, mac: &str) -> Problem {
     let problem =
         format!("is in use by the machine {mac}; choose a free one outside the DHCP range");
     // Not forceable: people pass --force for a slow disk, and this could be their router's address.
     unusable(vip, host, &problem)
 }
 
-fn unusable(vip: &VirtualIp<'_>, host: &str, problem: &str) -> Finding {
-    Finding::failure(Check::Endpoint, "unusable", format!("`api_vip` {} {problem}", vip.address))
-        .with_action(Remedy::manual("correct the inventory").then(Remedy::up()))
-        .for_host(host)
+fn unusable(vip: &VirtualIp<'_>, host: &str, problem: &str) -> Problem {
+    Problem::failure(Check::Endpoint, "unusable", format!("`api_vip` {} {problem}", vip.address))
+        .advise(Remedy::manual("correct the inventory").then(Remedy::up()))
+        .on(host)
 }
 
 fn obstacle<'a>(vip: &VirtualIp<'a>, server: &VirtualIpHost<'a>) -> Option<String> {
@@ -87,18 +88,18 @@ fn obstacle<'a>(vip: &VirtualIp<'a>, server: &VirtualIpHost<'a>) -> Option<Strin
 }
 
 /// Checks that exactly one server holds the address, and that the others can take it over.
-pub fn check_operation(vip: &VirtualIp<'_>) -> Vec<Finding> {
+pub fn check_operation(vip: &VirtualIp<'_>) -> Vec<Problem> {
     let address = vip.address;
     // keepalived stops with its node, which has its own finding.
     let ready = || vip.servers.iter().filter(|server| server.is_ready);
-    let mut findings: Vec<Finding> = ready().filter_map(|it| check_service(vip, it)).collect();
+    let mut findings: Vec<Problem> = ready().filter_map(|it| check_service(vip, it)).collect();
     match vip.holders().as_slice() {
         [holder] => {
-            findings.push(Finding::passed(Check::Endpoint, address.to_string()).for_host(holder));
+            findings.push(Problem::passed(Check::Endpoint, address.to_string()).on(holder));
         }
         [] if ready().next().is_none() || vip.servers.iter().any(|it| it.facts.is_none()) => {
             let reason = format!("no reachable server holds the virtual IP {address}");
-            findings.push(Finding::unknown(Check::Endpoint, reason));
+            findings.push(Problem::unknown(Check::Endpoint, reason));
         }
         [] => {
             let message = format!("no server holds the virtual IP {address}");
@@ -106,26 +107,25 @@ pub fn check_operation(vip: &VirtualIp<'_>) -> Vec<Finding> {
                 "that does not help, see why the health check fails in the log of the service \
                  {SERVICE}"
             ));
-            let finding =
-                Finding::failure(Check::Endpoint, "no holder", message).with_action(remedy);
-            findings.extend(ready().map(|it| finding.clone().for_host(it.name)));
+            let finding = Problem::failure(Check::Endpoint, "no holder", message).advise(remedy);
+            findings.extend(ready().map(|it| finding.clone().on(it.name)));
         }
         several => {
             let message =
                 format!("{} hold the virtual IP {address} at once", several.join(" and "));
-            let finding = Finding::failure(Check::Endpoint, "split brain", message);
+            let finding = Problem::failure(Check::Endpoint, "split brain", message);
             let step = match vip.others.iter().find(|host| host.has(address)) {
                 Some(host) => format!("remove {address} from {}", host.name),
                 None => "allow VRRP (IP protocol 112) between the servers".to_owned(),
             };
-            let finding = finding.with_action(Remedy::manual(step).then(Remedy::up()));
-            findings.extend(several.iter().map(|host| finding.clone().for_host(host)));
+            let finding = finding.advise(Remedy::manual(step).then(Remedy::up()));
+            findings.extend(several.iter().map(|host| finding.clone().on(host)));
         }
     }
     findings
 }
 
-fn check_service<'a>(vip: &VirtualIp<'a>, server: &VirtualIpHost<'a>) -> Option<Finding> {
+fn check_service<'a>(vip: &VirtualIp<'a>, server: &VirtualIpHost<'a>) -> Option<Problem> {
     let (service, instance) = (server.service?, vip.instance(server)?);
     let mut addresses = instance.peers.iter().map(|(_, peer)| *peer).chain([vip.address]);
     let (value, problem) = if !service.exists {
@@ -140,9 +140,5 @@ fn check_service<'a>(vip: &VirtualIp<'a>, server: &VirtualIpHost<'a>) -> Option<
         return None;
     };
     let message = format!("the service {SERVICE} (keepalived for the virtual IP) {problem}");
-    Some(
-        Finding::failure(Check::Endpoint, value, message)
-            .with_action(Remedy::up())
-            .for_host(server.name),
-    )
+    Some(Problem::failure(Check::Endpoint, value, message).advise(Remedy::up()).on(server.name))
 }

@@ -1,9 +1,8 @@
 //! Checks whether applications survive the loss of a node, and whether their network works.
 
-pub use with_data::check_applications_with;
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem};
 
-use super::finding::{Check, Finding};
-use super::remedy::Remedy;
 use crate::protocol::{ConditionState, DrainObstacle};
 
 /// The number of objects that a finding names.
@@ -52,71 +51,49 @@ pub struct NetworkResult {
     pub resolves_names: bool,
 }
 
-/// Returns the findings about the workloads. A finding's host is the name of a Kubernetes node.
-pub fn check(facts: &WorkloadFacts) -> Vec<Finding> {
-    let scheduling = |node: &NodeLoss| Some(check_scheduling(node)?.for_host(&node.node));
-    let mut findings: Vec<Finding> = facts.nodes.iter().filter_map(scheduling).collect();
-    findings.extend(check_applications(facts));
-    findings.extend(facts.dns_nodes.as_deref().map(|nodes| check_dns(nodes, facts.nodes.len())));
+/// Returns the findings about the applications, given the Services whose pods have their data on their
+/// node. A finding's host is the name of a Kubernetes node.
+pub fn check_applications(facts: &WorkloadFacts, stateful: &[String]) -> Vec<Problem> {
+    let mut findings = Vec::new();
+    // That everything depends on the only node is no news.
+    for node in facts.nodes.iter().filter(|_| facts.nodes.len() > 1) {
+        let found = [check_services(node, stateful), check_volumes(node)];
+        findings.extend(found.map(|finding| finding.on(&node.node)));
+    }
+    let has_dns = facts.dns_nodes.is_some();
+    findings
+        .extend(facts.network.iter().map(|result| check_network(result, has_dns).on(&result.node)));
     findings
 }
 
-/// Like [`check`], but leaves the Nodes and the cluster's DNS to [`crate::health`].
-pub fn check_applications(facts: &WorkloadFacts) -> Vec<Finding> {
-    with_data::check_applications_with(facts, &[])
-}
-
-pub(crate) mod with_data {
-    use super::{Finding, WorkloadFacts, check_network, check_services, check_volumes};
-
-    /// Like [`super::check_applications`], given the Services whose pods have their data on their node.
-    pub fn check_applications_with(facts: &WorkloadFacts, stateful: &[String]) -> Vec<Finding> {
-        let mut findings = Vec::new();
-        // That everything depends on the only node is no news.
-        for node in facts.nodes.iter().filter(|_| facts.nodes.len() > 1) {
-            let found = [check_services(node, stateful), check_volumes(node)];
-            findings.extend(found.map(|finding| finding.for_host(&node.node)));
-        }
-        let has_dns = facts.dns_nodes.is_some();
-        findings.extend(
-            facts
-                .network
-                .iter()
-                .map(|result| check_network(result, has_dns).for_host(&result.node)),
-        );
-        findings
-    }
-}
-
 /// Returns the finding for workloads that could not be read.
-pub fn unreadable(check: Check, reason: &str) -> Finding {
-    Finding::unknown(check, format!("the Kubernetes API cannot be queried: {reason}"))
+pub fn unreadable(check: Check, reason: &str) -> Problem {
+    Problem::unknown(check, format!("the Kubernetes API cannot be queried: {reason}"))
 }
 
 /// Returns the finding for a disruption budget that blocks every drain.
-pub fn blocking_budget(DrainObstacle { problem, step, .. }: &DrainObstacle) -> Finding {
-    Finding::warning(
+pub fn blocking_budget(DrainObstacle { problem, step, .. }: &DrainObstacle) -> Problem {
+    Problem::warning(
         Check::Workloads,
         "blocks drains",
         format!("{problem}, so `reboot` and `upgrade` cannot drain its nodes"),
     )
-    .with_action(Remedy::manual(step))
+    .advise(step.as_str())
 }
 
 /// Returns the finding for a condition that must hold before a node is disrupted.
-pub fn maintenance_condition(state: &ConditionState) -> Finding {
+pub fn maintenance_condition(state: &ConditionState) -> Problem {
     let problems: Vec<String> = state.problems.iter().map(|it| it.message.clone()).collect();
     let finding = if problems.is_empty() {
-        Finding::passed(Check::Workloads, state.description.as_str())
+        Problem::passed(Check::Workloads, state.description.as_str())
     } else {
         let message = format!("restarts, reboots and removals are held back: {}", names(&problems));
-        Finding::warning(Check::Workloads, "blocks maintenance", message)
-            .with_action(condition_remedy(state))
+        Problem::warning(Check::Workloads, "blocks maintenance", message)
+            .advise(condition_remedy(state))
     };
-    Finding {
-        why: "a node that goes down may have the last copy of data that is not replicated again yet",
-        ..finding
-    }
+    finding.with_impact(
+        "a node that goes down may have the last copy of data that is not replicated again yet",
+    )
 }
 
 fn condition_remedy(state: &ConditionState) -> Remedy {
@@ -141,39 +118,17 @@ fn condition_remedy(state: &ConditionState) -> Remedy {
 }
 
 /// Checks the address in the kubeconfig. `server` is the only server that it leads to, if any.
-pub fn check_endpoint(url: &str, server: Option<&str>) -> Finding {
-    let Some(server) = server else { return Finding::passed(Check::Endpoint, url) };
+pub fn check_endpoint(url: &str, server: Option<&str>) -> Problem {
+    let Some(server) = server else { return Problem::passed(Check::Endpoint, url) };
     let message = format!(
         "the kubeconfig points at {server} ({url}); if that server dies, kubectl fails although the cluster runs"
     );
     let step = "set `api_vip` to a free address, add a load balancer, or set `api_endpoint` to a \
                 name for all servers; see docs/guide/loadbalancers.md";
-    Finding::warning(Check::Endpoint, url, message).with_action(Remedy::manual(step))
+    Problem::warning(Check::Endpoint, url, message).advise(step)
 }
 
-fn check_scheduling(node: &NodeLoss) -> Option<Finding> {
-    let describe = format!("to inspect: kubectl describe node {}", node.node);
-    if let Some(problem) = &node.problem {
-        let message = format!("Kubernetes reports the node as not Ready: {problem}");
-        return Some(
-            Finding::failure(Check::Kubernetes, "not ready", message)
-                .with_action(Remedy::manual(describe)),
-        );
-    }
-    node.is_cordoned.then(|| {
-        Finding::warning(
-            Check::Kubernetes,
-            "cordoned",
-            "the node is cordoned, so it cannot take over the pods of another",
-        )
-        .with_action(Remedy::manual(format!(
-            "if its maintenance is over: kubectl uncordon {}",
-            node.node
-        )))
-    })
-}
-
-fn check_services(node: &NodeLoss, stateful: &[String]) -> Finding {
+fn check_services(node: &NodeLoss, stateful: &[String]) -> Problem {
     let mut effects = Vec::new();
     if !node.services.is_empty() {
         effects
@@ -184,11 +139,11 @@ fn check_services(node: &NodeLoss, stateful: &[String]) -> Finding {
             .push(format!("no controller recreates these pods: {}", names(&node.unmanaged_pods)));
     }
     if effects.is_empty() {
-        return Finding::passed(Check::Workloads, "redundant");
+        return Problem::passed(Check::Workloads, "redundant");
     }
     let value = format!("{} at risk", node.services.len() + node.unmanaged_pods.len());
-    Finding::warning(Check::Workloads, value, format!("if this node dies, {}", effects.join("; ")))
-        .with_action(redundancy_remedy(node, stateful))
+    Problem::warning(Check::Workloads, value, format!("if this node dies, {}", effects.join("; ")))
+        .advise(redundancy_remedy(node, stateful))
 }
 
 /// Returns one sentence for each kind of application that depends on `node`.
@@ -212,9 +167,9 @@ fn redundancy_remedy(node: &NodeLoss, stateful: &[String]) -> Remedy {
     remedies.reduce(Remedy::or).unwrap_or_default()
 }
 
-fn check_volumes(node: &NodeLoss) -> Finding {
+fn check_volumes(node: &NodeLoss) -> Problem {
     if node.claims.is_empty() {
-        return Finding::passed(Check::Volumes, "none");
+        return Problem::passed(Check::Volumes, "none");
     }
     let message = format!(
         "if this node dies, the pods of these claims cannot start elsewhere, because the volumes are on it: {}",
@@ -222,57 +177,35 @@ fn check_volumes(node: &NodeLoss) -> Finding {
     );
     let step =
         "back up their contents, which no snapshot of the cluster has, or use replicated storage";
-    Finding::warning(Check::Volumes, format!("{} local", node.claims.len()), message)
-        .with_action(Remedy::manual(step))
+    Problem::warning(Check::Volumes, format!("{} local", node.claims.len()), message).advise(step)
 }
 
-fn check_dns(dns_nodes: &[String], node_count: usize) -> Finding {
-    match dns_nodes {
-        [] if node_count > 0 => {
-            Finding::failure(Check::Dns, "down", "the cluster's DNS has no ready pod").with_action(
-                Remedy::manual(
-                    "to inspect: kubectl -n kube-system describe pods -l k8s-app=kube-dns",
-                ),
-            )
-        }
-        [only] if node_count > 1 => {
-            let message = format!(
-                "CoreDNS runs only on {only}; if that node dies, no pod resolves names until it is rescheduled"
-            );
-            Finding::warning(Check::Dns, "1 node", message)
-                .with_action(Remedy::manual("run a ready replica on a second node"))
-        }
-        nodes => Finding::passed(Check::Dns, format!("{} nodes", nodes.len())),
-    }
-}
-
-fn check_network(result: &NetworkResult, has_dns: bool) -> Finding {
+fn check_network(result: &NetworkResult, has_dns: bool) -> Problem {
     if let Some(reason) = result.problem.as_ref().and_then(|it| it.strip_prefix(NO_SANDBOX)) {
         let step = format!(
             "repair the container runtime or the network plugin on {}, as the message says",
             result.node
         );
-        return Finding::failure(
+        return Problem::failure(
             Check::PodNetwork,
             "no pods",
             format!("no new pod starts on it: {reason}"),
         )
-        .with_action(Remedy::manual(step));
+        .advise(step);
     }
     if let Some(problem) = &result.problem {
-        return Finding::warning(
+        return Problem::warning(
             Check::PodNetwork,
             "untested",
             format!("the pod of the network test did not run: {problem}"),
         )
-        .with_action(Remedy::manual("remove that cause, and repeat the test"));
+        .advise("remove that cause, and repeat the test");
     }
     if !result.unreachable.is_empty() {
         let message = format!("its pods cannot reach the pods on {}", names(&result.unreachable));
         let step = "check that firewalls pass the pod network and its overlay's UDP port, and the \
                     nodes' routes";
-        return Finding::failure(Check::PodNetwork, "unreachable", message)
-            .with_action(Remedy::manual(step));
+        return Problem::failure(Check::PodNetwork, "unreachable", message).advise(step);
     }
     if !result.stalled.is_empty() {
         let message = format!(
@@ -281,20 +214,19 @@ fn check_network(result: &NetworkResult, has_dns: bool) -> Finding {
         );
         let step = "lower the MTU of the nodes' interfaces to that of the path between them, and \
                     restart the nodes";
-        return Finding::failure(Check::PodNetwork, "mtu", message)
-            .with_action(Remedy::manual(step));
+        return Problem::failure(Check::PodNetwork, "mtu", message).advise(step);
     }
     if has_dns && !result.resolves_names {
-        return Finding::failure(
+        return Problem::failure(
             Check::PodNetwork,
             "no dns",
             "its pods cannot resolve the names of Services",
         )
-        .with_action(Remedy::manual(
+        .advise(
             "check kube-proxy on this node, and: kubectl -n kube-system logs -l k8s-app=kube-dns",
-        ));
+        );
     }
-    Finding::passed(Check::PodNetwork, "connected")
+    Problem::passed(Check::PodNetwork, "connected")
 }
 
 /// Lists the first few of `all`.
@@ -312,13 +244,15 @@ pub const NO_SANDBOX: &str = "the test pod got no sandbox: ";
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_core::problem::Severity;
+
     use super::*;
-    use crate::checks::Severity;
 
     fn problems(facts: &WorkloadFacts) -> Vec<(Check, Option<String>)> {
-        let findings =
-            check(facts).into_iter().filter(|finding| finding.severity >= Severity::Warning);
-        findings.map(|finding| (finding.check, finding.host)).collect()
+        let findings = check_applications(facts, &[])
+            .into_iter()
+            .filter(|finding| finding.severity >= Severity::Warning);
+        findings.map(|finding| (finding.check, finding.host().map(str::to_owned))).collect()
     }
 
     #[test]
@@ -354,7 +288,7 @@ mod tests {
         let advice = |services: &[&str]| {
             let services = services.iter().map(|it| (*it).to_owned()).collect();
             let node = NodeLoss { services, ..NodeLoss::default() };
-            check_services(&node, &["shop/db".to_owned()]).action.unwrap()
+            check_services(&node, &["shop/db".to_owned()]).remedy.to_string()
         };
         let both = advice(&["shop/db", "shop/web"]);
         assert!(both.starts_with("for shop/web, run two or more replicas"), "{both}");
@@ -378,9 +312,6 @@ mod tests {
         assert_eq!(problems(&facts), []);
         facts.nodes.push(node("b"));
         let a = Some("a".to_owned());
-        assert_eq!(
-            problems(&facts),
-            [(Check::Workloads, a.clone()), (Check::Volumes, a), (Check::Dns, None)]
-        );
+        assert_eq!(problems(&facts), [(Check::Workloads, a.clone()), (Check::Volumes, a)]);
     }
 }

@@ -1,45 +1,20 @@
-//! Turns assessments into `doctor`'s findings, with the steps that repair each fault.
+//! Files the faults of a cluster's health under `doctor`'s checks.
 
-use super::{Aspect, Assessment, ClusterHealth};
-use crate::checks::{Check, ClusterFacts, Diagnostic, Finding, Remedy, Severity};
+use k3sup_rs_core::problem::{Check, Problem, Severity};
 
-impl Assessment {
-    /// Adds `next` to the advice.
-    pub(super) fn then(self, next: Remedy) -> Self {
-        Self { remedy: self.remedy.then(next), ..self }
-    }
+use super::{Aspect, ClusterHealth};
 
-    /// Advises a step that k3sup-rs cannot take.
-    pub(super) fn advise(self, step: impl Into<String>) -> Self {
-        self.then(Remedy::manual(step))
-    }
-
-    /// Advises a restart, at which a node sets up its rules, routes, images and Node again.
-    pub(super) fn then_restart(self, host: &str) -> Self {
-        self.then(Remedy::restart(host))
-    }
-
-    fn diagnostic(&self) -> Diagnostic {
-        let check = match self.aspect {
-            Aspect::PodNetwork => Check::PodNetwork,
-            Aspect::Dns | Aspect::UpstreamDns => Check::Dns,
-            Aspect::Claims => Check::Volumes,
-            Aspect::LoadBalancers | Aspect::NetworkPolicies | Aspect::Workloads => Check::Workloads,
-            _ => Check::Kubernetes,
-        };
-        Finding {
-            check,
-            host: self.host.clone(),
-            severity: self.severity,
-            value: self.value.clone(),
-            message: self.message.clone(),
-            why: impact(self.aspect).unwrap_or(check.why()),
-            action: None,
-            forceable: false,
-            fixable: false,
-        }
-        .with_remedy(self.remedy.clone())
-    }
+fn under_check(assessment: &Problem<Aspect>) -> Problem {
+    let aspect = assessment.check;
+    let mut problem = assessment.clone().under(match aspect {
+        Aspect::PodNetwork => Check::PodNetwork,
+        Aspect::Dns | Aspect::UpstreamDns => Check::Dns,
+        Aspect::Claims => Check::Volumes,
+        Aspect::LoadBalancers | Aspect::NetworkPolicies | Aspect::Workloads => Check::Workloads,
+        _ => Check::Kubernetes,
+    });
+    problem.impact = impact(aspect).map(str::to_owned);
+    if problem.value.is_empty() { problem.with_value(aspect.name()) } else { problem }
 }
 
 /// Returns why an aspect matters, unless its check says so already.
@@ -67,20 +42,16 @@ fn impact(aspect: Aspect) -> Option<&'static str> {
 
 impl ClusterHealth {
     /// Returns the findings about Kubernetes, causes first. Faults of hosts, services and the store
-    /// are left to [`crate::checks::doctor`], which knows their causes.
-    pub fn findings(&self, cluster: &ClusterFacts) -> Vec<Finding> {
-        self.diagnostics().into_iter().map(|it| it.finish(cluster)).collect()
-    }
-
-    pub(crate) fn diagnostics(&self) -> Vec<Diagnostic> {
-        let has_lower_fault = |it: &Assessment| {
-            let mut lower = self.faults().filter(|fault| fault.aspect < it.aspect);
-            lower.any(|fault| fault.host.is_none() || fault.host == it.host)
+    /// are left to [`crate::checks::diagnose`], which knows their causes.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        let has_lower_fault = |it: &Problem<Aspect>| {
+            let mut lower = self.faults().filter(|fault| fault.check < it.check);
+            lower.any(|fault| fault.host().is_none() || fault.subject == it.subject)
         };
-        let is_reported = |it: &&Assessment| match it.aspect {
+        let is_reported = |it: &&Problem<Aspect>| match it.check {
             Aspect::ApiServer => !has_lower_fault(it),
             aspect => aspect > Aspect::ApiServer || it.severity == Severity::Warning,
         };
-        self.assessments.iter().filter(is_reported).map(Assessment::diagnostic).collect()
+        self.assessments.iter().filter(is_reported).map(under_check).collect()
     }
 }

@@ -1,10 +1,13 @@
 //! Judges the store, the nodes' services, the API servers and the controllers.
 
-use super::{Aspect, Assessment, HealthFacts, HealthScope, HostHealthFacts};
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::Problem;
+
+use super::{Aspect, HealthFacts, HealthScope, HostHealthFacts, bad, good, unknown, warning};
 use crate::protocol::ApiError;
 use crate::view::ClusterView;
 
-pub(super) fn assess(facts: &HealthFacts) -> Vec<Assessment> {
+pub(super) fn assess(facts: &HealthFacts) -> Vec<Problem<Aspect>> {
     let mut all = vec![store(facts.store())];
     for host in &facts.hosts {
         let found = service(host).into_iter().chain(api_server(host));
@@ -14,57 +17,57 @@ pub(super) fn assess(facts: &HealthFacts) -> Vec<Assessment> {
     if has_api && facts.scope > HealthScope::ControlPlane && facts.objects.is_none() {
         let reason = facts.objects_error.as_deref().unwrap_or("no API server is ready");
         let message = format!("Nodes, kubelets, pods, Services and DNS were not checked: {reason}");
-        all.push(Assessment::unknown(Aspect::Node, message));
+        all.push(unknown(Aspect::Node, message));
     }
     all
 }
 
-fn store(view: Option<&ClusterView>) -> Assessment {
+fn store(view: Option<&ClusterView>) -> Problem<Aspect> {
     let problem = match view {
         None => "no server responds".to_owned(),
         Some(view) if view.leader_id.is_none() => {
             "the store has no leader that a quorum follows".to_owned()
         }
-        Some(view) if view.alarms.is_empty() => return Assessment::good(Aspect::Store),
+        Some(view) if view.alarms.is_empty() => return good(Aspect::Store),
         Some(view) => format!("the store has the alarm {}", view.alarms.join(", ")),
     };
-    Assessment::bad(Aspect::Store, problem)
+    bad(Aspect::Store, problem)
 }
 
-fn service(host: &HostHealthFacts) -> Vec<Assessment> {
+fn service(host: &HostHealthFacts) -> Vec<Problem<Aspect>> {
     let view = match (&host.contact, &host.view) {
         (None, _) => return Vec::new(),
         (Some(Err(reason)), _) => {
-            return vec![Assessment::bad(Aspect::Reach, format!("it cannot be reached: {reason}"))];
+            return vec![bad(Aspect::Reach, format!("it cannot be reached: {reason}"))];
         }
-        (_, None) => return vec![Assessment::bad(Aspect::Service, "its node does not respond")],
+        (_, None) => return vec![bad(Aspect::Service, "its node does not respond")],
         (_, Some(view)) => view,
     };
     let mut all = vec![if view.ready {
-        Assessment::good(Aspect::Service)
+        good(Aspect::Service)
     } else {
         let reason = view.not_ready_reason.as_deref().unwrap_or("no reason given");
-        Assessment::bad(Aspect::Service, format!("its node is not ready: {reason}"))
+        bad(Aspect::Service, format!("its node is not ready: {reason}"))
     }];
     if let Some(kubernetes) = &view.kubernetes {
         all.push(match &kubernetes.problem {
-            None => Assessment::good(Aspect::Components),
-            Some(problem) => Assessment::bad(Aspect::Components, problem),
+            None => good(Aspect::Components),
+            Some(problem) => bad(Aspect::Components, problem),
         });
         let warnings = kubernetes.warnings.iter();
-        all.extend(warnings.map(|it| Assessment::warning(Aspect::Components, it)));
+        all.extend(warnings.map(|it| warning(Aspect::Components, it)));
     }
     all
 }
 
-fn api_server(host: &HostHealthFacts) -> Option<Assessment> {
+fn api_server(host: &HostHealthFacts) -> Option<Problem<Aspect>> {
     Some(match host.api_server.as_ref()? {
         Err(error) if !host.serves_api() => {
             let message =
                 format!("its API server (kube-apiserver) is not ready: {}", reason(error));
-            Assessment::bad(Aspect::ApiServer, message).then_restart(&host.name)
+            bad(Aspect::ApiServer, message).advise(Remedy::restart(&host.name))
         }
-        _ => Assessment::good(Aspect::ApiServer),
+        _ => good(Aspect::ApiServer),
     })
 }
 
@@ -79,7 +82,7 @@ fn reason(error: &ApiError) -> String {
 }
 
 /// Any server could take over an expired Lease, so it shows a fault on each of them.
-fn controllers(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Assessment> {
+fn controllers(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Problem<Aspect>> {
     let objects = facts.objects.as_ref().filter(|_| host.serves_api() && !host.is_down())?;
     let is_writable = facts.store().is_some_and(|view| view.alarms.is_empty());
     if facts.settings.skips_leader_election
@@ -96,14 +99,14 @@ fn controllers(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Assessment
         );
         let first = facts.hosts.iter().find(|it| it.serves_api() && !it.is_down())?;
         return (first.name == host.name)
-            .then(|| Assessment::bad(Aspect::Controllers, message).then_restart(&host.name));
+            .then(|| bad(Aspect::Controllers, message).advise(Remedy::restart(&host.name)));
     }
     if objects.idle_controllers.is_empty() {
-        return Some(Assessment::good(Aspect::Controllers));
+        return Some(good(Aspect::Controllers));
     }
     let message = format!(
         "neither this server nor another has an active {}: the leader's Lease is not renewed",
         objects.idle_controllers.join(" or ")
     );
-    Some(Assessment::bad(Aspect::Controllers, message).then_restart(&host.name))
+    Some(bad(Aspect::Controllers, message).advise(Remedy::restart(&host.name)))
 }

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::Problem;
+
 use super::{
-    Aspect, Assessment, ClusterHealth, ClusterObjects, DnsPod, DnsState, HealthFacts, HealthProbe,
-    HealthProbeResult, HostHealthFacts,
+    Aspect, ClusterHealth, ClusterObjects, DnsPod, DnsState, HealthFacts, HealthProbe,
+    HealthProbeResult, HostHealthFacts, bad, good, unknown, warning,
 };
-use crate::checks::Remedy;
 
 const KUBECTL: &str = "kubectl -n kube-system";
 
@@ -15,7 +17,7 @@ pub(super) fn assess(
     facts: &HealthFacts,
     objects: &ClusterObjects,
     lower: &ClusterHealth,
-) -> Vec<Assessment> {
+) -> Vec<Problem<Aspect>> {
     let is_wanted =
         |dns: &&DnsState| facts.settings.applies_dns || dns.is_addon || dns.service.is_some();
     let Some(dns) = objects.dns.as_ref().filter(is_wanted).filter(|_| !objects.nodes.is_empty())
@@ -25,7 +27,7 @@ pub(super) fn assess(
     if let Some(fault) = missing_objects(facts, dns).or_else(|| no_ready_pod(facts, dns, lower)) {
         return vec![fault.with_value("down")];
     }
-    let mut all: Vec<Assessment> = facts
+    let mut all: Vec<Problem<Aspect>> = facts
         .dns_pods()
         .filter(|(_, host)| !has_network_fault(lower, host))
         .filter_map(|(pod, host)| Some(broken_pod(facts, dns, pod, host)?.on(&host.name)))
@@ -44,20 +46,19 @@ pub(super) fn assess(
 
 fn has_network_fault(lower: &ClusterHealth, host: &HostHealthFacts) -> bool {
     let mut faults = lower.faults_on(&host.name);
-    faults.any(|it| matches!(it.aspect, Aspect::ServiceRules | Aspect::PodNetwork))
+    faults.any(|it| matches!(it.check, Aspect::ServiceRules | Aspect::PodNetwork))
 }
 
 /// Adds the command that applies the manifests again. K3s does that when a server starts.
-fn then_reapply(fault: Assessment, facts: &HealthFacts, dns: &DnsState) -> Assessment {
+fn then_reapply(fault: Problem<Aspect>, facts: &HealthFacts, dns: &DnsState) -> Problem<Aspect> {
     match facts.hosts.iter().find(|host| dns.is_addon && host.serves_api()) {
-        Some(server) => fault.then_restart(&server.name),
-        None => fault.then(Remedy::up()),
+        Some(server) => fault.advise(Remedy::restart(&server.name)),
+        None => fault.advise(Remedy::up()),
     }
 }
 
-fn missing_objects(facts: &HealthFacts, dns: &DnsState) -> Option<Assessment> {
-    let down =
-        |reason: &str| Assessment::bad(Aspect::Dns, format!("the cluster's DNS is down: {reason}"));
+fn missing_objects(facts: &HealthFacts, dns: &DnsState) -> Option<Problem<Aspect>> {
+    let down = |reason: &str| bad(Aspect::Dns, format!("the cluster's DNS is down: {reason}"));
     let fault = match dns.replicas {
         _ if dns.service.is_none() => down("the Service kube-system/kube-dns does not exist"),
         _ if !dns.pods.is_empty() => return None,
@@ -74,22 +75,26 @@ fn missing_objects(facts: &HealthFacts, dns: &DnsState) -> Option<Assessment> {
     Some(then_reapply(fault, facts, dns))
 }
 
-fn no_ready_pod(facts: &HealthFacts, dns: &DnsState, lower: &ClusterHealth) -> Option<Assessment> {
+fn no_ready_pod(
+    facts: &HealthFacts,
+    dns: &DnsState,
+    lower: &ClusterHealth,
+) -> Option<Problem<Aspect>> {
     let pod = dns.pods.first().filter(|_| dns.pods.iter().all(|pod| pod.problem.is_some()))?;
     let message = format!("the cluster's DNS has no ready pod: {}", describe(pod)?);
-    let fault = Assessment::bad(Aspect::Dns, message);
+    let fault = bad(Aspect::Dns, message);
     let Some(host) = facts.host_of(&pod.node) else {
         let nodes = facts.objects.iter().flat_map(|it| &it.nodes);
         let cordoned: Vec<_> = nodes.filter(|it| it.is_cordoned).collect();
         let room = Remedy::manual("give CoreDNS a node that is Ready and has room");
         if cordoned.is_empty() {
-            return Some(fault.then(room));
+            return Some(fault.advise(room));
         }
         let uncordon = super::nodes::uncordon(&cordoned);
-        return Some(fault.then(uncordon.or(room.when("that does not help"))));
+        return Some(fault.advise(uncordon.or(room.when("that does not help"))));
     };
     let fault = fault.on(&host.name);
-    if lower.faults_on(&host.name).any(|it| it.aspect != Aspect::Kubelet) {
+    if lower.faults_on(&host.name).any(|it| it.check != Aspect::Kubelet) {
         return Some(fault.advise(format!("repair the other faults of {}", host.name)));
     }
     let step = format!(
@@ -109,14 +114,12 @@ fn broken_pod(
     dns: &DnsState,
     pod: &DnsPod,
     host: &HostHealthFacts,
-) -> Option<Assessment> {
+) -> Option<Problem<Aspect>> {
     let passes = |probe: &HealthProbe| facts.has_result(probe, &HealthProbeResult::Passed);
     let is_wrong = |probe: &HealthProbe| {
         facts.has_result(probe, &HealthProbeResult::WrongAnswer) && !passes(probe)
     };
-    let fault = |problem: &str| {
-        Assessment::bad(Aspect::Dns, format!("the CoreDNS pod {} {problem}", pod.name))
-    };
+    let fault = |problem: &str| bad(Aspect::Dns, format!("the CoreDNS pod {} {problem}", pod.name));
     let replace = format!("run `{KUBECTL} delete pod {}`", pod.name);
     let probe = facts.api_name_probe(pod.address?)?;
     if is_wrong(&probe) {
@@ -140,7 +143,7 @@ fn broken_pod(
 }
 
 /// A pod keeps the name servers that its host had when it started.
-fn upstream(facts: &HealthFacts, pod: &DnsPod, host: &HostHealthFacts) -> Option<Assessment> {
+fn upstream(facts: &HealthFacts, pod: &DnsPod, host: &HostHealthFacts) -> Option<Problem<Aspect>> {
     let answers = host.has_passed(&facts.api_name_probe(pod.address?)?);
     let reason = host.failure(&HealthProbe::Upstream(pod.address?)).filter(|_| answers)?;
     let message =
@@ -150,11 +153,11 @@ fn upstream(facts: &HealthFacts, pod: &DnsPod, host: &HostHealthFacts) -> Option
     );
     let other = "that does not help, check `resolv-conf`, and allow DNS from pods in any firewall";
     let remedy = Remedy::manual(step).or_if(other);
-    Some(Assessment::bad(Aspect::UpstreamDns, message).then(remedy).on(&host.name))
+    Some(bad(Aspect::UpstreamDns, message).advise(remedy).on(&host.name))
 }
 
 /// Only a server that can use the DNS Service can tell that other settings do not work.
-fn kubelet_settings(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Assessment> {
+fn kubelet_settings(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Problem<Aspect>> {
     let (probe, service) = (facts.kubelet_dns_probe(host)?, facts.dns_service_probe()?);
     let mut servers = facts.hosts.iter().filter(|server| server.has_passed(&service));
     let reason = servers.find_map(|server| server.failure(&probe))?;
@@ -163,11 +166,11 @@ fn kubelet_settings(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Asses
          `cluster-dns` or `cluster-domain` in the inventory's kubelet settings for {}",
         host.name
     );
-    let fault = Assessment::bad(Aspect::Dns, format!("its new pods resolve no Service: {reason}"));
+    let fault = bad(Aspect::Dns, format!("its new pods resolve no Service: {reason}"));
     Some(
         fault
             .advise(step)
-            .then(Remedy::up().or_if("pods have started there meanwhile, recreate them")),
+            .advise(Remedy::up().or_if("pods have started there meanwhile, recreate them")),
     )
 }
 
@@ -177,10 +180,10 @@ fn service(
     objects: &ClusterObjects,
     host: &HostHealthFacts,
     lower: &ClusterHealth,
-) -> Option<Assessment> {
+) -> Option<Problem<Aspect>> {
     let probe = facts.dns_service_probe()?;
     let Some(reason) = host.failure(&probe) else {
-        return host.has_passed(&probe).then(|| Assessment::good(Aspect::Dns));
+        return host.has_passed(&probe).then(|| good(Aspect::Dns));
     };
     let mut involved = facts.dns_pods().map(|(_, host)| host).chain([host]);
     if involved.any(|host| has_network_fault(lower, host)) {
@@ -193,21 +196,21 @@ fn service(
         || (has_policy && facts.enforces_policies())
     {
         let message = format!("{message}; it may be open to pods only, which `doctor_image` tests");
-        return Some(Assessment::unknown(Aspect::Dns, message));
+        return Some(unknown(Aspect::Dns, message));
     }
     let step = format!("allow UDP port 53 from {} to the pod network in any firewall", host.name);
-    let mut fault = Assessment::bad(Aspect::Dns, message).advise(step);
+    let mut fault = bad(Aspect::Dns, message).advise(step);
     if !facts.has_result(&probe, &HealthProbeResult::Passed) {
         fault = then_reapply(fault, facts, objects.dns.as_ref()?);
     }
-    Some(fault.then_restart(&host.name))
+    Some(fault.advise(Remedy::restart(&host.name)))
 }
 
-fn redundancy(dns: &DnsState, node_count: usize) -> Assessment {
+fn redundancy(dns: &DnsState, node_count: usize) -> Problem<Aspect> {
     let ready = || dns.pods.iter().filter(|pod| pod.problem.is_none());
     let nodes: BTreeSet<&str> = ready().map(|pod| pod.node.as_str()).collect();
     let Some(only) = ready().next().filter(|_| nodes.len() == 1 && node_count > 1) else {
-        return Assessment::good(Aspect::Dns).with_value(&format!("{} nodes", nodes.len()));
+        return good(Aspect::Dns).with_value(format!("{} nodes", nodes.len()));
     };
     let step = if let Some(problem) = dns.pods.iter().find_map(describe) {
         format!("get its other replica running: {problem}")
@@ -222,5 +225,5 @@ fn redundancy(dns: &DnsState, node_count: usize) -> Assessment {
         "CoreDNS runs only on {}; if that node dies, no pod resolves names until it is rescheduled",
         only.node
     );
-    Assessment::warning(Aspect::Dns, message).with_value("1 node").advise(step)
+    warning(Aspect::Dns, message).with_value("1 node").advise(step)
 }

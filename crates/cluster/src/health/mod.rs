@@ -16,16 +16,15 @@ mod tests;
 mod workloads;
 
 pub use facts::{HealthFacts, HealthSettings, HostHealthFacts};
+use k3sup_rs_core::problem::{Problem, Severity};
 pub use k3sup_rs_protocol::health::{
     Applications, Aspect, ClusterObjects, DeletedClaim, DnsPod, DnsState, HealthProbe,
     HealthProbeResult, HostPort, NodeState, ObjectFault, RefusedShare, Rollout, RolloutState,
     StalePod, StartFailureCause, TakenVolume, WorkloadCause, WorkloadState,
 };
 pub use nodes::lacks_kubelet;
-use serde::Serialize;
 pub(crate) use workloads::OUTAGES;
 
-use crate::checks::{Remedy, Severity};
 use crate::view::ClusterView;
 
 /// The extent of an observation. Each includes those before it, and takes one more round trip.
@@ -40,104 +39,60 @@ pub enum HealthScope {
     Full,
 }
 
-/// The state of one aspect, on one host or in the whole cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Assessment {
-    /// The host's name in the inventory; `None` for the whole cluster.
-    pub host: Option<String>,
-    /// The aspect.
-    pub aspect: Aspect,
-    /// The severity.
-    pub severity: Severity,
-    /// The problem, or the reason that the aspect was not checked; empty if it is healthy.
-    pub message: String,
-    #[serde(skip)]
-    remedy: Remedy,
-    /// The `value` of its finding, which scripts may compare.
-    #[serde(skip)]
-    value: String,
+fn good(aspect: Aspect) -> Problem<Aspect> {
+    Problem::of(aspect, Severity::Good, "")
 }
 
-impl Assessment {
-    /// Creates an assessment of the whole cluster.
-    pub fn new(aspect: Aspect, severity: Severity, message: impl Into<String>) -> Self {
-        let (message, value) = (message.into(), aspect.name().to_owned());
-        Self { host: None, aspect, severity, message, remedy: Remedy::default(), value }
-    }
+fn unknown(aspect: Aspect, reason: impl Into<String>) -> Problem<Aspect> {
+    Problem::of(aspect, Severity::Unknown, reason)
+}
 
-    fn with_value(self, value: &str) -> Self {
-        Self { value: value.to_owned(), ..self }
-    }
+fn warning(aspect: Aspect, message: impl Into<String>) -> Problem<Aspect> {
+    Problem::of(aspect, Severity::Warning, message)
+}
 
-    fn good(aspect: Aspect) -> Self {
-        Self::new(aspect, Severity::Good, "")
-    }
+fn bad(aspect: Aspect, message: impl Into<String>) -> Problem<Aspect> {
+    Problem::of(aspect, Severity::Bad, message)
+}
 
-    fn unknown(aspect: Aspect, reason: impl Into<String>) -> Self {
-        Self::new(aspect, Severity::Unknown, reason)
-    }
+/// Returns whether `fault` says that a Node is not Ready, or soon will not be.
+pub(crate) fn is_loss_of_node(fault: &Problem<Aspect>) -> bool {
+    fault.check == Aspect::Node && fault.value == nodes::NOT_READY
+}
 
-    fn warning(aspect: Aspect, message: impl Into<String>) -> Self {
-        Self::new(aspect, Severity::Warning, message)
-    }
-
-    fn bad(aspect: Aspect, message: impl Into<String>) -> Self {
-        Self::new(aspect, Severity::Bad, message)
-    }
-
-    /// Returns whether it says that a Node is not Ready, or soon will not be.
-    pub(crate) fn is_loss_of_node(&self) -> bool {
-        self.aspect == Aspect::Node && self.value == nodes::NOT_READY
-    }
-
-    /// Returns whether it is a consequence of a deleted Node, which only the end of a command repairs.
-    pub(crate) fn follows_a_deleted_node(&self) -> bool {
-        self.value == network::STALE_ADDRESSES
-    }
-
-    /// Sets the host.
-    pub fn on(self, host: &str) -> Self {
-        Self { host: Some(host.to_owned()), ..self }
-    }
-
-    /// Formats the message as one line, prefixed with its host.
-    pub fn line(&self) -> String {
-        match &self.host {
-            Some(host) => format!("{host}: {}", self.message),
-            None => self.message.clone(),
-        }
-    }
+/// Returns whether `fault` follows from a deleted Node, which only the end of a command repairs.
+pub(crate) fn follows_a_deleted_node(fault: &Problem<Aspect>) -> bool {
+    fault.value == network::STALE_ADDRESSES
 }
 
 /// The health of a cluster.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default)]
 pub struct ClusterHealth {
     /// The cluster as the best informed server sees it.
     pub store: Option<ClusterView>,
     /// The Node objects, if they were read.
     pub nodes: Option<Vec<NodeState>>,
     /// The applications, if they were read.
-    #[serde(skip)]
     pub workloads: Option<Vec<WorkloadState>>,
     /// The assessments, causes first. An aspect that does not apply has none.
-    pub assessments: Vec<Assessment>,
+    pub assessments: Vec<Problem<Aspect>>,
 }
 
 impl ClusterHealth {
     /// Returns what is broken, causes first.
-    pub fn faults(&self) -> impl Iterator<Item = &Assessment> {
+    pub fn faults(&self) -> impl Iterator<Item = &Problem<Aspect>> {
         self.assessments.iter().filter(|it| it.severity == Severity::Bad)
     }
 
     /// Returns what is broken on `host`, causes first.
-    pub fn faults_on<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a Assessment> {
-        self.faults().filter(move |it| it.host.as_deref() == Some(host))
+    pub fn faults_on<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a Problem<Aspect>> {
+        self.faults().filter(move |it| it.host() == Some(host))
     }
 
     /// Returns the most severe assessment of `aspect` on `host`.
-    pub fn get(&self, host: &str, aspect: Aspect) -> Option<&Assessment> {
-        let on_host = self.assessments.iter().filter(|it| it.host.as_deref() == Some(host));
-        on_host.filter(|it| it.aspect == aspect).max_by_key(|it| it.severity)
+    pub fn get(&self, host: &str, aspect: Aspect) -> Option<&Problem<Aspect>> {
+        let on_host = self.assessments.iter().filter(|it| it.host() == Some(host));
+        on_host.filter(|it| it.check == aspect).max_by_key(|it| it.severity)
     }
 
     /// Returns the Node called `name`.
@@ -148,8 +103,8 @@ impl ClusterHealth {
     /// Returns the hosts whose own API server is ready.
     pub fn ready_api_servers(&self) -> Vec<&str> {
         let is_ready =
-            |it: &&Assessment| it.aspect == Aspect::ApiServer && it.severity == Severity::Good;
-        self.assessments.iter().filter(is_ready).filter_map(|it| it.host.as_deref()).collect()
+            |it: &&Problem<Aspect>| it.check == Aspect::ApiServer && it.severity == Severity::Good;
+        self.assessments.iter().filter(is_ready).filter_map(|it| it.host()).collect()
     }
 }
 
@@ -169,11 +124,11 @@ pub fn assess(facts: &HealthFacts) -> ClusterHealth {
         health.assessments.extend(objects::assess(facts, objects));
         health.assessments.extend(workloads::assess(objects));
         if health.faults().all(|it| {
-            !matches!(it.aspect, Aspect::ServiceRules | Aspect::PodNetwork | Aspect::Endpoints)
+            !matches!(it.check, Aspect::ServiceRules | Aspect::PodNetwork | Aspect::Endpoints)
         }) {
             health.assessments.extend(workloads::closed_services(facts));
         }
     }
-    health.assessments.sort_by_key(|it| it.aspect);
+    health.assessments.sort_by_key(|it| it.check);
     health
 }

@@ -2,13 +2,15 @@
 
 use std::net::SocketAddr;
 
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Problem, Severity};
+
 use super::probes::{BRIDGE_FILTER, IP_FORWARD};
 use super::{
-    Aspect, Assessment, ClusterObjects, HealthFacts, HealthProbe, HealthProbeResult,
-    HostHealthFacts, HostPort,
+    Aspect, ClusterObjects, HealthFacts, HealthProbe, HealthProbeResult, HostHealthFacts, HostPort,
+    bad, good, unknown, warning,
 };
 use crate::checks::workloads::names;
-use crate::checks::{Remedy, Severity};
 
 /// The value of the finding about pods that have an address from their Node's former network.
 pub(super) const STALE_ADDRESSES: &str = "stale addresses";
@@ -21,7 +23,7 @@ struct PodPath<'a> {
     has_route: bool,
 }
 
-pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Assessment> {
+pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Problem<Aspect>> {
     let hosts: Vec<&HostHealthFacts> = facts.working_hosts().collect();
     let pairs = hosts.iter().flat_map(|from| hosts.iter().map(move |to| (*from, *to)));
     let paths: Vec<PodPath<'_>> = pairs.filter_map(|(from, to)| path(facts, from, to)).collect();
@@ -38,7 +40,7 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
     }
     if objects.pod_addresses.is_empty() && facts.dns_pods().any(|(pod, _)| pod.address.is_some()) {
         let message = "the pod network was not checked: no ready pod is free of network policies";
-        all.push(Assessment::unknown(Aspect::PodNetwork, message));
+        all.push(unknown(Aspect::PodNetwork, message));
     }
     all
 }
@@ -47,12 +49,12 @@ fn service_rules(
     facts: &HealthFacts,
     objects: &ClusterObjects,
     host: &HostHealthFacts,
-) -> Option<Assessment> {
+) -> Option<Problem<Aspect>> {
     let (address, name) = (objects.api_service?, &host.name);
     let probe = HealthProbe::Connect(address);
     if let HealthProbeResult::Inconclusive(reason) = host.probes.get(&probe)? {
         let message = format!("its Services and DNS were not checked: {reason}");
-        return Some(Assessment::unknown(Aspect::ServiceRules, message));
+        return Some(unknown(Aspect::ServiceRules, message));
     }
     // An endpoint that no host reaches belongs to a server that is down.
     let blocked = objects.api_endpoints.iter().find(|endpoint| {
@@ -64,10 +66,10 @@ fn service_rules(
         let server = objects.nodes.iter().find(|it| it.address == ip).map_or(&ip, |it| &it.name);
         let message = format!("its pods cannot reach the API server on {server}, port {port}");
         let step = format!("in any firewall, open TCP port {port} from {name} to {server}");
-        return Some(Assessment::bad(Aspect::ServiceRules, message).advise(step));
+        return Some(bad(Aspect::ServiceRules, message).advise(step));
     }
     let Some(reason) = host.failure(&probe) else {
-        return Some(Assessment::good(Aspect::ServiceRules));
+        return Some(good(Aspect::ServiceRules));
     };
     let refusal = |endpoint: &SocketAddr| host.failure(&HealthProbe::Connect(*endpoint));
     if let Some(endpoint) = objects.api_endpoints.first()
@@ -81,23 +83,23 @@ fn service_rules(
             "make the servers' `bind-address` and `advertise-address` agree, and in any firewall, open TCP port {}",
             endpoint.port()
         );
-        return Some(Assessment::bad(Aspect::ServiceRules, message).advise(step));
+        return Some(bad(Aspect::ServiceRules, message).advise(step));
     }
     let problem =
         format!("it cannot connect to the Service default/kubernetes ({address}: {reason})");
     if host.lacks_kube_proxy {
         let message = format!("kube-proxy is disabled, so Services were not checked: {problem}");
-        return Some(Assessment::unknown(Aspect::ServiceRules, message));
+        return Some(unknown(Aspect::ServiceRules, message));
     }
     let message = format!("kube-proxy's Service rules are missing or blocked: {problem}");
     let step = format!(
         "make sure that {name} has a default route, and allow the Service network in any firewall there"
     );
-    Some(Assessment::bad(Aspect::ServiceRules, message).advise(step).then_restart(name))
+    Some(bad(Aspect::ServiceRules, message).advise(step).advise(Remedy::restart(name)))
 }
 
 /// The CNI plugin writes these rules once, when a pod starts, so nothing restores them.
-fn host_ports(objects: &ClusterObjects, host: &HostHealthFacts) -> Vec<Assessment> {
+fn host_ports(objects: &ClusterObjects, host: &HostHealthFacts) -> Vec<Problem<Aspect>> {
     let assess = |port: &HostPort| {
         let reason = host.failure(&HealthProbe::Forward(port.address, port.target))?;
         let (namespace, name) = port.pod.split_once('/')?;
@@ -111,7 +113,7 @@ fn host_ports(objects: &ClusterObjects, host: &HostHealthFacts) -> Vec<Assessmen
         let forget = Remedy::manual("delete the lines with `CNI-` from the firewall's saved rules")
             .then(Remedy::run(&format!("reboot --all --limit {}", host.name)))
             .when("the port stays closed");
-        Some(Assessment::bad(Aspect::HostPorts, message).then(delete.or(forget)))
+        Some(bad(Aspect::HostPorts, message).advise(delete.or(forget)))
     };
     objects.host_ports.iter().filter_map(assess).collect()
 }
@@ -121,7 +123,7 @@ fn api_from_pods(
     facts: &HealthFacts,
     objects: &ClusterObjects,
     host: &HostHealthFacts,
-) -> Option<Assessment> {
+) -> Option<Problem<Aspect>> {
     let target = objects.api_endpoints.iter().chain(&objects.api_service).find(|target| {
         let probes = facts.pod_probes(host, **target);
         host.has_passed(&HealthProbe::Connect(**target))
@@ -137,21 +139,21 @@ fn api_from_pods(
     );
     let restart = format!("none blocks it, run `k3sup-rs restart --limit {}`", host.name);
     Some(
-        Assessment::new(Aspect::PodNetwork, severity, message)
-            .then(Remedy::manual(step).or_if(restart)),
+        Problem::of(Aspect::PodNetwork, severity, message)
+            .advise(Remedy::manual(step).or_if(restart)),
     )
 }
 
-fn kernel_settings(host: &HostHealthFacts) -> Option<Assessment> {
+fn kernel_settings(host: &HostHealthFacts) -> Option<Problem<Aspect>> {
     let effects = [
         (IP_FORWARD, "it does not forward the traffic of its pods"),
         (BRIDGE_FILTER, "its pods cannot use Services whose pods are on the same node"),
     ];
     let is_off = |setting: &str| host.failure(&HealthProbe::Sysctl(setting.to_owned())).is_some();
     let (setting, effect) = effects.into_iter().find(|(setting, _)| is_off(setting))?;
-    let fault = Assessment::bad(Aspect::PodNetwork, format!("{setting} is 0, so {effect}"));
+    let fault = bad(Aspect::PodNetwork, format!("{setting} is 0, so {effect}"));
     let step = format!("remove any {setting}=0 from the sysctl files of {}", host.name);
-    Some(fault.advise(step).then_restart(&host.name))
+    Some(fault.advise(step).advise(Remedy::restart(&host.name)))
 }
 
 /// A path works if any pod responds, because a single pod may filter its own traffic.
@@ -184,7 +186,7 @@ fn pod_network(
     objects: &ClusterObjects,
     host: &HostHealthFacts,
     paths: &[PodPath<'_>],
-) -> Option<Assessment> {
+) -> Option<Problem<Aspect>> {
     let name = &host.name;
     let stale_pods = objects.stale_pods.get(&host.node_name);
     if let Some(pods) = stale_pods.filter(|_| !facts.settings.has_custom_network) {
@@ -194,8 +196,8 @@ fn pod_network(
             names(&pods)
         );
         let remedy = Remedy::up().which("replaces those pods");
-        let fault = Assessment::bad(Aspect::PodNetwork, message).with_value(STALE_ADDRESSES);
-        return Some(fault.then(remedy));
+        let fault = bad(Aspect::PodNetwork, message).with_value(STALE_ADDRESSES);
+        return Some(fault.advise(remedy));
     }
     // A broken path is its target's fault if no other node reaches that either.
     let is_target_at_fault = |path: &PodPath<'_>| {
@@ -215,14 +217,14 @@ fn pod_network(
         (format!("it cannot reach the pods on {}", names(&targets)), targets)
     } else {
         let is_tested = paths.iter().any(|path| path.works && path.from.name == *name);
-        return is_tested.then(|| Assessment::good(Aspect::PodNetwork));
+        return is_tested.then(|| good(Aspect::PodNetwork));
     };
     if objects.has_policy_controller {
         let message = format!("{message}, which a policy of the CNI plugin may intend");
         let step = "to test from inside pods, set `doctor_image`";
-        return Some(Assessment::warning(Aspect::PodNetwork, message).advise(step));
+        return Some(warning(Aspect::PodNetwork, message).advise(step));
     }
-    let fault = Assessment::bad(Aspect::PodNetwork, message);
+    let fault = bad(Aspect::PodNetwork, message);
     let policy_route = host.probes.values().find_map(|result| match result {
         HealthProbeResult::PolicyRoute(route) => Some(route),
         _ => None,
@@ -247,10 +249,10 @@ fn pod_network(
             Remedy::manual(step).then(Remedy::restart(name)).when("a firewall blocks the pods");
         let reboot = Remedy::run(&format!("reboot --all --limit {name}"))
             .which("connects the pods to their bridge again");
-        return Some(fault.then(firewall.or(reboot.when("none does"))));
+        return Some(fault.advise(firewall.or(reboot.when("none does"))));
     }
     if peers.is_empty() {
-        return Some(fault.then_restart(name));
+        return Some(fault.advise(Remedy::restart(name)));
     }
     let overlay = facts.settings.overlay_port;
     let overlay = overlay.map_or_default(|port| format!(" and UDP port {port}"));
@@ -258,5 +260,5 @@ fn pod_network(
         "in the firewalls of {name} and {}, allow the pod network's traffic (FORWARD){overlay}",
         names(&peers)
     );
-    Some(fault.advise(step).then_restart(name))
+    Some(fault.advise(step).advise(Remedy::restart(name)))
 }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::limits::KUBELET_PORT;
+use k3sup_rs_core::problem::Problem;
 
 use super::{
-    Aspect, Assessment, ClusterObjects, HealthFacts, HealthProbe, HealthProbeResult, HealthScope,
-    HostHealthFacts, NodeState, ObjectFault, StartFailureCause,
+    Aspect, ClusterObjects, HealthFacts, HealthProbe, HealthProbeResult, HealthScope,
+    HostHealthFacts, NodeState, ObjectFault, StartFailureCause, bad, good, unknown, warning,
 };
-use crate::checks::Remedy;
 use crate::checks::workloads::names;
 use crate::layout::Distribution;
 use crate::rolling::skew::{Version, select_version};
@@ -16,7 +17,7 @@ use crate::rolling::skew::{Version, select_version};
 /// The value of the finding about a Node that is not Ready.
 pub(super) const NOT_READY: &str = "not ready";
 
-pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Assessment> {
+pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Problem<Aspect>> {
     let mut all = Vec::from_iter(versions(facts, objects));
     for host in &facts.hosts {
         let mut found = match objects.node(&host.node_name) {
@@ -28,7 +29,7 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
             found.extend(pods(facts, objects, host));
         } else if facts.scope == HealthScope::Full && objects.node(&host.node_name).is_some() {
             let reason = "its kubelet, pods, Services and DNS are checked once its node works";
-            found.push(Assessment::unknown(Aspect::Kubelet, reason));
+            found.push(unknown(Aspect::Kubelet, reason));
         }
         all.extend(found.into_iter().map(|it| it.on(&host.name)));
     }
@@ -39,25 +40,28 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
 
 /// Returns whether the node of `host` is not Ready, or its kubelet does not answer.
 pub fn lacks_kubelet(health: &super::ClusterHealth, host: &str) -> bool {
-    health.faults_on(host).any(|it| it.is_loss_of_node() || it.aspect == Aspect::Kubelet)
+    health.faults_on(host).any(|it| super::is_loss_of_node(it) || it.check == Aspect::Kubelet)
 }
 
-fn missing_node(host: &HostHealthFacts) -> Option<Assessment> {
-    let fault = Assessment::bad(Aspect::Node, format!("Kubernetes has no Node {}", host.node_name));
+fn missing_node(host: &HostHealthFacts) -> Option<Problem<Aspect>> {
+    let fault = bad(Aspect::Node, format!("Kubernetes has no Node {}", host.node_name));
     // A kubelet registers only when it starts.
-    let fault =
-        if host.is_down() { fault.then(Remedy::up()) } else { fault.then_restart(&host.name) };
+    let fault = if host.is_down() {
+        fault.advise(Remedy::up())
+    } else {
+        fault.advise(Remedy::restart(&host.name))
+    };
     host.has_kubelet.then_some(fault)
 }
 
-fn unlisted_node(facts: &HealthFacts, node: &NodeState) -> Option<Assessment> {
+fn unlisted_node(facts: &HealthFacts, node: &NodeState) -> Option<Problem<Aspect>> {
     let (name, problem) = (&node.name, node.problem.as_ref()?);
     let message = format!("Kubernetes reports the node {name} as not Ready: {problem}");
     // An adopted Node may have another name than its host, which only the host can tell.
     if facts.hosts.iter().any(|host| host.contact != Some(Ok(()))) {
-        return Some(Assessment::warning(Aspect::Node, message).with_value(NOT_READY));
+        return Some(warning(Aspect::Node, message).with_value(NOT_READY));
     }
-    Some(Assessment::bad(Aspect::Node, message).with_value(NOT_READY).advise(format!(
+    Some(bad(Aspect::Node, message).with_value(NOT_READY).advise(format!(
         "start that machine, which is not in the inventory, or run `kubectl delete node {name}`"
     )))
 }
@@ -67,29 +71,29 @@ fn conditions(
     objects: &ClusterObjects,
     host: &HostHealthFacts,
     node: &NodeState,
-) -> Vec<Assessment> {
+) -> Vec<Problem<Aspect>> {
     let mut all = Vec::new();
     match &node.problem {
         _ if host.is_down() => {}
         Some(problem) => {
             let message = format!("Kubernetes reports the node as not Ready: {problem}");
-            let fault = Assessment::bad(Aspect::Node, message).with_value(NOT_READY);
+            let fault = bad(Aspect::Node, message).with_value(NOT_READY);
             let lacks_plugin = problem.contains("NetworkPluginNotReady");
             all.push(if lacks_plugin && facts.settings.has_custom_network {
                 fault
                     .advise("add a CNI plugin to `manifests`, or repair its pod")
-                    .then(Remedy::up())
+                    .advise(Remedy::up())
             } else {
-                fault.then_restart(&host.name)
+                fault.advise(Remedy::restart(&host.name))
             });
         }
         None if objects.silent_nodes.contains(&node.name) => {
             let message =
                 "its kubelet no longer reaches the API, so the node will soon be not Ready";
-            let fault = Assessment::bad(Aspect::Node, message).with_value(NOT_READY);
-            all.push(fault.then_restart(&host.name));
+            let fault = bad(Aspect::Node, message).with_value(NOT_READY);
+            all.push(fault.advise(Remedy::restart(&host.name)));
         }
-        None if node.pressures.is_empty() => all.push(Assessment::good(Aspect::Node)),
+        None if node.pressures.is_empty() => all.push(good(Aspect::Node)),
         None => all.extend(node.pressures.iter().map(|it| pressure(&host.name, it))),
     }
     if node.is_cordoned {
@@ -98,8 +102,8 @@ fn conditions(
         } else {
             "the node is cordoned, so it cannot take over the pods of another"
         };
-        let warning = Assessment::warning(Aspect::Node, message).with_value("cordoned");
-        all.push(warning.then(uncordon(&[node])));
+        let warning = warning(Aspect::Node, message).with_value("cordoned");
+        all.push(warning.advise(uncordon(&[node])));
     }
     all
 }
@@ -116,7 +120,7 @@ pub(super) fn uncordon(nodes: &[&NodeState]) -> Remedy {
     ))
 }
 
-fn pressure(host: &str, condition: &str) -> Assessment {
+fn pressure(host: &str, condition: &str) -> Problem<Aspect> {
     let step = match condition {
         "DiskPressure" => "free disk space",
         "MemoryPressure" => "free memory",
@@ -127,10 +131,10 @@ fn pressure(host: &str, condition: &str) -> Assessment {
         "the node has the condition {condition}, so it turns pods away; without a restart, its kubelet \
          keeps that for five minutes after the cause is gone"
     );
-    Assessment::bad(Aspect::Node, message).advise(format!("{step} on {host}")).then_restart(host)
+    bad(Aspect::Node, message).advise(format!("{step} on {host}")).advise(Remedy::restart(host))
 }
 
-fn versions(facts: &HealthFacts, objects: &ClusterObjects) -> Option<Assessment> {
+fn versions(facts: &HealthFacts, objects: &ClusterObjects) -> Option<Problem<Aspect>> {
     let mut nodes: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for node in objects.nodes.iter().filter(|node| node.problem.is_none()) {
         nodes.entry(&node.version).or_default().push(node.name.clone());
@@ -140,18 +144,17 @@ fn versions(facts: &HealthFacts, objects: &ClusterObjects) -> Option<Assessment>
     let message = format!("the kubelets have different versions: {}", groups.join("; "));
     let newest = nodes.keys().max_by_key(|it| Version::parse(it)).filter(|_| nodes.len() > 1)?;
     let remedy = select_version(facts.settings.distribution, newest).then(Remedy::run("upgrade"));
-    Some(Assessment::warning(Aspect::Node, message).then(remedy))
+    Some(warning(Aspect::Node, message).advise(remedy))
 }
 
-fn kubelet(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Assessment> {
+fn kubelet(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Problem<Aspect>> {
     let probe = HealthProbe::Kubelet(host.node_name.clone());
     let Some(reason) = facts.hosts.iter().find_map(|server| server.failure(&probe)) else {
         return Some(match facts.hosts.iter().find_map(|server| server.probes.get(&probe))? {
-            HealthProbeResult::Inconclusive(reason) => Assessment::unknown(
-                Aspect::Kubelet,
-                format!("its kubelet was not checked: {reason}"),
-            ),
-            _ => Assessment::good(Aspect::Kubelet),
+            HealthProbeResult::Inconclusive(reason) => {
+                unknown(Aspect::Kubelet, format!("its kubelet was not checked: {reason}"))
+            }
+            _ => good(Aspect::Kubelet),
         });
     };
     let servers = facts.hosts.iter().filter(|server| server.failure(&probe).is_some());
@@ -172,7 +175,7 @@ fn kubelet(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Assessment> {
         .then(Remedy::up())
         .when("the inventory gives the kubelet an `address`");
     let remedy = Remedy::manual(step).then(Remedy::restart(name)).or(listen);
-    Some(Assessment::bad(Aspect::Kubelet, message).then(remedy))
+    Some(bad(Aspect::Kubelet, message).advise(remedy))
 }
 
 /// Returns a command that deletes the reservations of the `host-local` plugin, except for those that start with the ID
@@ -190,7 +193,7 @@ fn pods(
     facts: &HealthFacts,
     objects: &ClusterObjects,
     host: &HostHealthFacts,
-) -> Option<Assessment> {
+) -> Option<Problem<Aspect>> {
     let failures = objects.faults.iter().filter_map(|fault| match fault {
         ObjectFault::PodStart { node, pod, cause, message } if *node == host.node_name => {
             Some((pod.clone(), (*cause, message)))
@@ -200,12 +203,12 @@ fn pods(
     let (pods, causes): (Vec<_>, Vec<_>) = failures.unzip();
     let Some((cause, message)) = causes.first() else {
         let is_read = !objects.unread.contains_key(&Aspect::Pods);
-        return is_read.then(|| Assessment::good(Aspect::Pods));
+        return is_read.then(|| good(Aspect::Pods));
     };
     let name = &host.name;
     let fault = |cause: &str| {
         let pods = names(&pods);
-        Assessment::bad(Aspect::Pods, format!("{cause}, so it cannot start {pods}: {message}"))
+        bad(Aspect::Pods, format!("{cause}, so it cannot start {pods}: {message}"))
     };
     let reboot = Remedy::run(&format!("reboot --all --limit {name}"));
     Some(match cause {
@@ -214,7 +217,7 @@ fn pods(
                 "on the kernel command line of {name}, remove cgroup_disable=memory and add \
                  cgroup_enable=memory"
             ))
-            .then(reboot),
+            .advise(reboot),
         StartFailureCause::DiskSpace => {
             fault("its disk is full").advise(format!("free disk space on {name}"))
         }
@@ -224,24 +227,24 @@ fn pods(
             ));
             let supply = supply.then(Remedy::up()).then(Remedy::restart(name)).when("that does not help");
             let import = Remedy::restart(name).which("imports the node's image archives again");
-            fault("it lacks the pause image").then(import.or(supply))
+            fault("it lacks the pause image").advise(import.or(supply))
         }
         StartFailureCause::Network => fault("its CNI plugin fails")
             .advise(format!("repair or reinstall the CNI plugins on {name}"))
-            .then_restart(name),
-        StartFailureCause::Addresses => fault("all its pod addresses are reserved").then(
+            .advise(Remedy::restart(name)),
+        StartFailureCause::Addresses => fault("all its pod addresses are reserved").advise(
             Remedy::manual(format!("as root on {name}, run `{}`", release_command(facts.settings.distribution)))
                 .which("releases the addresses of pods that no longer exist")
                 .or_if("it really runs that many pods, lower its kubelet's `maxPods` instead"),
         ),
-        StartFailureCause::StaleBridge => fault("its bridge has the address of an earlier pod network").then(reboot),
+        StartFailureCause::StaleBridge => fault("its bridge has the address of an earlier pod network").advise(reboot),
         StartFailureCause::KernelLimit => fault("it has reached a limit on files or processes").advise(format!(
             "on {name}, end the process that uses them up, or raise fs.inotify.max_user_instances, \
              fs.inotify.max_user_watches, fs.file-max or kernel.pid_max"
         )),
         StartFailureCause::ResolverFile => fault("its resolv.conf is missing")
             .advise(format!("make sure that /etc/resolv.conf on {name} exists and names a server"))
-            .then_restart(name),
+            .advise(Remedy::restart(name)),
         // Any subcommand of K3s unpacks its programs if their directory is missing (`cmd/k3s/main.go`, `extract`).
         StartFailureCause::Runtime if facts.settings.distribution == Distribution::K3s => {
             let step = format!(
@@ -249,10 +252,10 @@ fn pods(
                  data/current/bin. If that fails, rename the directory to which data/current points, and run \
                  `k3s kubectl version --client` as root, which unpacks the programs again"
             );
-            fault("its container runtime fails").advise(step).then_restart(name)
+            fault("its container runtime fails").advise(step).advise(Remedy::restart(name))
         }
         StartFailureCause::Runtime => fault("its container runtime fails")
             .advise(format!("repair or reinstall the runtime (containerd and runc) on {name}"))
-            .then_restart(name),
+            .advise(Remedy::restart(name)),
     })
 }

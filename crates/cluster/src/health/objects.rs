@@ -1,11 +1,13 @@
 //! Judges the API's extensions, and the objects that nothing implements.
 
-use super::{Aspect, Assessment, ClusterObjects, HealthFacts, ObjectFault};
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Problem, Severity};
+
+use super::{Aspect, ClusterObjects, HealthFacts, ObjectFault, bad, unknown, warning};
 use crate::checks::workloads::names;
-use crate::checks::{Remedy, Severity};
 use crate::layout::Distribution;
 
-pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Assessment> {
+pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Problem<Aspect>> {
     let (mut all, mut claims, mut balancers) = (Vec::new(), Vec::new(), Vec::new());
     let mut outdated = Vec::new();
     for fault in &objects.faults {
@@ -32,22 +34,16 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
                 let patch = r#"{"spec":{"claimRef":{"uid":null}}}"#;
                 let step =
                     format!("to use that data again, run `kubectl patch pv {volume} -p '{patch}'`");
-                all.push(Assessment::warning(Aspect::Claims, message).advise(step));
+                all.push(warning(Aspect::Claims, message).advise(step));
             }
             ObjectFault::DeletedClaim(claim) => {
-                all.push(
-                    Assessment::warning(Aspect::Claims, claim.to_string()).then(claim.remedy()),
-                );
+                all.push(warning(Aspect::Claims, claim.to_string()).advise(claim.remedy()));
             }
             ObjectFault::TakenVolume(taken) => {
-                all.push(
-                    Assessment::warning(Aspect::Claims, taken.to_string()).then(taken.remedy()),
-                );
+                all.push(warning(Aspect::Claims, taken.to_string()).advise(taken.remedy()));
             }
             ObjectFault::RefusedShare(share) => {
-                all.push(
-                    Assessment::warning(Aspect::Workloads, share.to_string()).then(share.remedy()),
-                );
+                all.push(warning(Aspect::Workloads, share.to_string()).advise(share.remedy()));
             }
             ObjectFault::LoadBalancer(name) => balancers.push(name.clone()),
             ObjectFault::Endpoints(name) => outdated.push(name.clone()),
@@ -63,7 +59,7 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
     let mut warn = |aspect, problem: &str, objects: &[String], step: &str| {
         if !objects.is_empty() {
             let message = format!("{problem}: {}", names(objects));
-            all.push(Assessment::warning(aspect, message).advise(step));
+            all.push(warning(aspect, message).advise(step));
         }
     };
     warn(
@@ -87,22 +83,22 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
         warn(Aspect::NetworkPolicies, problem, &objects.network_policies, step);
     }
     all.extend(objects.unread.iter().map(|(aspect, reason)| {
-        Assessment::unknown(*aspect, format!("the check `{}` did not run: {reason}", aspect.name()))
+        unknown(*aspect, format!("the check `{}` did not run: {reason}", aspect.name()))
     }));
     all
 }
 
-fn outdated_endpoints(services: &[String]) -> Assessment {
+fn outdated_endpoints(services: &[String]) -> Problem<Aspect> {
     let message =
         format!("the endpoints of these Services are not their ready pods: {}", names(services));
     let step = "if `controllers` in `kube-controller-manager-arg` leaves out the endpointslice controller, correct that";
     let remedy =
         Remedy::manual(step).then(Remedy::up()).or_if("it does not, run `k3sup-rs restart`");
-    Assessment::bad(Aspect::Endpoints, message).then(remedy)
+    bad(Aspect::Endpoints, message).advise(remedy)
 }
 
-fn extension(severity: Severity, message: String, object: &str) -> Assessment {
-    Assessment::new(Aspect::Extensions, severity, message).advise(format!(
+fn extension(severity: Severity, message: String, object: &str) -> Problem<Aspect> {
+    Problem::of(Aspect::Extensions, severity, message).advise(format!(
         "get its server running or, if that was uninstalled, run `kubectl delete {object}`"
     ))
 }

@@ -2,7 +2,6 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::HealthProbeResult::{Failed, NoRoute, Passed, WrongAnswer};
 use super::*;
-use crate::checks::ClusterFacts;
 use crate::protocol::ApiError;
 
 const API: ([u8; 4], u16) = ([10, 43, 0, 1], 443);
@@ -78,10 +77,17 @@ fn timing_out(facts: HealthFacts, fails: fn(&str, &HealthProbe) -> bool) -> Heal
 }
 
 fn problems(facts: &HealthFacts) -> Vec<String> {
-    let findings = assess(facts).findings(&ClusterFacts::default()).into_iter();
+    let findings = assess(facts).problems().into_iter();
     findings
         .filter(|it| it.severity != Severity::Good)
-        .map(|it| format!("{} {} -> {:?}", it.severity.word(), it.line(), it.action))
+        .map(|it| {
+            format!(
+                "{} {} -> {:?}",
+                it.severity.word(),
+                it.line(),
+                Some(it.remedy.to_string()).filter(|text| !text.is_empty())
+            )
+        })
         .collect()
 }
 
@@ -143,7 +149,7 @@ fn outdated_endpoints_are_a_fault_of_their_own_only_while_the_controllers_run() 
     objects(&mut facts).faults.push(ObjectFault::Endpoints("shop/web".to_owned()));
     assert_one_problem(&facts, "bad the endpoints of these Services", "endpointslice controller");
     objects(&mut facts).idle_controllers.push("kube-controller-manager".to_owned());
-    assert!(assess(&facts).faults().all(|it| it.aspect == Aspect::Controllers));
+    assert!(assess(&facts).faults().all(|it| it.check == Aspect::Controllers));
 }
 
 #[test]
@@ -154,7 +160,7 @@ fn a_silent_kubelet_counts_against_a_restarted_api_server_but_not_against_anothe
     let after = assess(&facts);
     let blamed = |restarted| {
         let faults = crate::rolling::gates::regressions(&before, &after, &[restarted]);
-        faults.iter().filter_map(|it| it.host.as_deref()).collect::<Vec<_>>().join(" ")
+        faults.iter().filter_map(|it| it.host()).collect::<Vec<_>>().join(" ")
     };
     assert_eq!([blamed("s1"), blamed("a1")], ["s2 a1", "a1"]);
 }
@@ -219,7 +225,7 @@ fn a_host_that_is_down_has_no_further_faults() {
         [HealthProbe::Kubelet("a1".to_owned()), HealthProbe::Pod(pod_on(2))].contains(probe)
     });
     assert_one_problem(&facts, "unknown a1", "");
-    assert_eq!(assess(&facts).faults().map(|it| it.aspect).collect::<Vec<_>>(), [Aspect::Reach]);
+    assert_eq!(assess(&facts).faults().map(|it| it.check).collect::<Vec<_>>(), [Aspect::Reach]);
 }
 
 #[test]
@@ -297,7 +303,7 @@ fn deleted_dns_is_restored_by_whatever_deployed_it() {
 #[test]
 fn findings_keep_their_released_values() {
     let has = |facts: &HealthFacts, value: &str| {
-        assess(facts).findings(&ClusterFacts::default()).iter().any(|it| it.value == value)
+        assess(facts).problems().iter().any(|it| it.value == value)
     };
     let mut facts = cluster();
     for value in ["2 nodes", "1 node", "down"] {

@@ -1,8 +1,10 @@
 //! The findings about applications that have no ready pod.
 
+use k3sup_rs_core::problem::Problem;
+
 use super::{
-    Aspect, Assessment, ClusterObjects, HealthFacts, HealthProbe, NodeState, ObjectFault,
-    WorkloadCause, WorkloadState,
+    Aspect, ClusterObjects, HealthFacts, HealthProbe, NodeState, ObjectFault, WorkloadCause,
+    WorkloadState, bad, warning,
 };
 
 const NO_READY_POD: &str = "no ready pod";
@@ -14,12 +16,12 @@ pub(crate) const OUTAGES: [&str; 2] = [NO_READY_POD, NO_CONNECTION];
 /// [`Aspect::Dns`] reports this one.
 const CLUSTER_DNS: &str = "Deployment kube-system/coredns";
 
-pub(super) fn assess(objects: &ClusterObjects) -> Vec<Assessment> {
+pub(super) fn assess(objects: &ClusterObjects) -> Vec<Problem<Aspect>> {
     // A control plane without Nodes is not meant to run pods.
     let workloads = objects.workloads.iter().flatten().filter(|_| !objects.nodes.is_empty());
     let unconnected = workloads.clone().filter(|it| selects_nothing(it, workloads.clone()));
     let unconnected = unconnected.map(|service| {
-        Assessment::warning(Aspect::Workloads, format!("{} selects no pod", service.name))
+        warning(Aspect::Workloads, format!("{} selects no pod", service.name))
             .advise("correct its selector, or delete it if its application is gone")
             .with_value("no pod")
     });
@@ -33,7 +35,7 @@ pub(super) fn assess(objects: &ClusterObjects) -> Vec<Assessment> {
 }
 
 /// Finds the Services that have a ready pod, but no port that accepts a connection.
-pub(super) fn closed_services(facts: &HealthFacts) -> Vec<Assessment> {
+pub(super) fn closed_services(facts: &HealthFacts) -> Vec<Problem<Aspect>> {
     let Some(client) = facts.service_client() else { return Vec::new() };
     let assess = |(service, addresses): (&WorkloadState, Vec<_>)| {
         let failure = |address: &_| client.failure(&HealthProbe::Connect(*address));
@@ -42,7 +44,7 @@ pub(super) fn closed_services(facts: &HealthFacts) -> Vec<Assessment> {
         let message =
             format!("{name} has a ready pod, but accepts {NO_CONNECTION} at {address} ({reason})");
         let step = "make its `targetPort` the port on which its pods listen, and let them listen on all addresses, not only on localhost";
-        Some(Assessment::warning(Aspect::Workloads, message).advise(step).with_value(NO_CONNECTION))
+        Some(warning(Aspect::Workloads, message).advise(step).with_value(NO_CONNECTION))
     };
     // Such a Service has an open port, although its probe fails whenever it reaches the wrong workload.
     let is_shared = |service: &WorkloadState| {
@@ -65,21 +67,21 @@ fn selects_nothing<'a>(
         && !all.any(|it| is_idle(it) && it.namespace() == service.namespace())
 }
 
-fn outage(workload: &WorkloadState, nodes: &[NodeState]) -> Assessment {
+fn outage(workload: &WorkloadState, nodes: &[NodeState]) -> Problem<Aspect> {
     let namespace = workload.namespace();
     let (message, events) = (workload.to_string(), format!("`kubectl -n {namespace} get events`"));
     let stopped: Vec<_> = nodes.iter().filter(|it| it.is_cordoned_by_stop).collect();
     let assessment = match workload.cause() {
         WorkloadCause::Cluster if !stopped.is_empty() => {
-            Assessment::bad(Aspect::Workloads, message).then(super::nodes::uncordon(&stopped))
+            bad(Aspect::Workloads, message).advise(super::nodes::uncordon(&stopped))
         }
-        WorkloadCause::Cluster => Assessment::bad(Aspect::Workloads, message).advise(format!(
+        WorkloadCause::Cluster => bad(Aspect::Workloads, message).advise(format!(
             "remove what keeps its pods from being created or placed; see {events}. Kubernetes may take some minutes to try again. \
              If a pod stays Pending, delete it, because it keeps the settings with which it was created"
         )),
-        WorkloadCause::Application => Assessment::warning(Aspect::Workloads, message)
+        WorkloadCause::Application => warning(Aspect::Workloads, message)
             .advise(format!("correct the application; see its logs and {events}")),
-        WorkloadCause::Starting => Assessment::warning(Aspect::Workloads, message)
+        WorkloadCause::Starting => warning(Aspect::Workloads, message)
             .advise(format!("unless it is still starting, see its logs and {events}")),
     };
     assessment.with_value(NO_READY_POD)

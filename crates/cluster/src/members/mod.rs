@@ -5,9 +5,10 @@
 mod tests;
 
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 
-use super::safety::{SafetyFinding, SafetyRule, node_of};
+use super::safety::{SafetyRule, node_of};
 use super::view::{ClusterView, MemberView};
 
 /// The impact of removing a node from the cluster.
@@ -31,7 +32,10 @@ pub struct RemovalImpact {
 /// # Errors
 /// Fails if the removal would lose quorum, or there is no quorum. The finding gives the voter
 /// counts and an alternative.
-pub fn removal_impact(view: &ClusterView, node: &str) -> Result<RemovalImpact, SafetyFinding> {
+pub fn removal_impact(
+    view: &ClusterView,
+    node: &str,
+) -> Result<RemovalImpact, Problem<SafetyRule>> {
     let node_members: Vec<&MemberView> =
         view.members.iter().filter(|member| node_of(&member.name) == node).collect();
     let voters: Vec<&MemberView> = view.members.iter().filter(|member| member.voter).collect();
@@ -55,7 +59,7 @@ pub fn removal_impact(view: &ClusterView, node: &str) -> Result<RemovalImpact, S
             .then(Remedy::run(&format!("remove {node}")))
             .to("move it to another host")
             .or(Remedy::run("reset").when("the cluster is to end"));
-        return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(remedy));
+        return Err(SafetyRule::QuorumLost.violated(message).advise(remedy));
     }
     if view.leader_id.is_none() {
         let message = format!(
@@ -66,7 +70,7 @@ pub fn removal_impact(view: &ClusterView, node: &str) -> Result<RemovalImpact, S
             .to("bring a server back")
             .then_again()
             .or(Remedy::run("recover").when("too many are permanently lost"));
-        return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(remedy));
+        return Err(SafetyRule::QuorumLost.violated(message).advise(remedy));
     }
     let needed = quorum(remaining);
     if healthy_count < needed {
@@ -82,7 +86,7 @@ pub fn removal_impact(view: &ClusterView, node: &str) -> Result<RemovalImpact, S
         let replace =
             |name: &&str| Remedy::replace(name).then_again().when(&format!("{name} is damaged"));
         let remedy = down.iter().map(replace).fold(start, Remedy::or);
-        return Err(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint(remedy));
+        return Err(SafetyRule::QuorumRisk.violated(message).advise(remedy));
     }
     Ok(impact)
 }

@@ -4,6 +4,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::safety::describe;
 use crate::view::NodeView;
 
 fn view(up: &[bool]) -> ClusterView {
@@ -35,7 +36,7 @@ fn with_one_of_three_down_only_that_server_can_be_removed() {
     let leaving = removal_impact(&two_of_three, "server3").unwrap();
     assert_eq!((leaving.voters_left, leaving.survives, leaving.healthy), (2, 0, false));
     assert_eq!(
-        removal_impact(&two_of_three, "server1").unwrap_err().to_string(),
+        describe(&removal_impact(&two_of_three, "server1").unwrap_err()),
         "quorum-risk: without server1, 1 of 2 voters are left and 2 are needed: server3 is down"
     );
     let leaving = removal_impact(&view(&[true, true, true]), "server2").unwrap();
@@ -46,10 +47,10 @@ fn with_one_of_three_down_only_that_server_can_be_removed() {
 #[test]
 fn removal_is_refused_for_the_last_server_or_without_quorum() {
     let only = removal_impact(&view(&[true]), "server1").unwrap_err();
-    assert_eq!(only.to_string(), "quorum-lost: server1 is the only server: the cluster would end");
+    assert_eq!(describe(&only), "quorum-lost: server1 is the only server: the cluster would end");
     let lost = removal_impact(&view(&[true, false]), "server2").unwrap_err();
     assert_eq!(
-        lost.to_string(),
+        describe(&lost),
         "quorum-lost: the cluster has no leader: 1 of 1 voters other than server2 \
              respond, so the membership cannot change"
     );

@@ -101,11 +101,6 @@ pub enum RestoreStep {
 }
 
 impl RestoreStep {
-    /// Returns whether the step can run before anything is stopped.
-    pub fn is_harmless(&self) -> bool {
-        matches!(self, Self::Fence(_))
-    }
-
     /// Returns the server that the step applies to, or `None` for all servers.
     pub fn host(&self) -> Option<&str> {
         match self {

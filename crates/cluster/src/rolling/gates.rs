@@ -1,13 +1,14 @@
 //! The conditions of a rolling change that concern Kubernetes rather than the store's quorum.
 
-use crate::checks::Severity;
-use crate::health::{Aspect, Assessment, ClusterHealth};
-use crate::safety::{SafetyFinding, SafetyRule};
+use k3sup_rs_core::problem::{Problem, Severity};
+
+use crate::health::{Aspect, ClusterHealth, follows_a_deleted_node, is_loss_of_node};
+use crate::safety::SafetyRule;
 
 /// Returns a key that sorts the most broken servers first: stopping them costs the least, and may
 /// repair what the others need before they can stop.
 pub fn soundness(health: &ClusterHealth, host: &str) -> (bool, bool) {
-    let has_api_fault = health.faults_on(host).any(|fault| fault.aspect == Aspect::ApiServer);
+    let has_api_fault = health.faults_on(host).any(|fault| fault.check == Aspect::ApiServer);
     (!has_api_fault, health.faults_on(host).next().is_none())
 }
 
@@ -20,7 +21,7 @@ pub fn check_api_remains(
     health: &ClusterHealth,
     api_servers: &[&str],
     stopping: &[&str],
-) -> Result<(), SafetyFinding> {
+) -> Result<(), Problem<SafetyRule>> {
     let working = health.ready_api_servers();
     if api_servers.len() < 2
         || working.is_empty()
@@ -32,16 +33,14 @@ pub fn check_api_remains(
         api_servers.iter().copied().filter(|it| !working.contains(it)).collect();
     let mut lines =
         vec![format!("stopping {} would leave no working API server", working.join(", "))];
-    lines.extend(
-        broken.iter().filter_map(|host| health.faults_on(host).next()).map(Assessment::line),
-    );
+    lines.extend(broken.iter().filter_map(|host| health.faults_on(host).next()).map(Problem::line));
     let hint = if broken.is_empty() {
         "set `serial: 1` on the play".to_owned()
     } else {
         let hosts = broken.join(", ");
         format!("repair {hosts} first with `k3sup-rs up`; `k3sup-rs doctor` names the cause")
     };
-    Err(SafetyFinding::new(SafetyRule::QuorumRisk, lines.join("; ")).hint(hint))
+    Err(SafetyRule::QuorumRisk.violated(lines.join("; ")).advise(hint))
 }
 
 /// The places at which a new fault of an aspect counts against the restart of a node.
@@ -88,25 +87,24 @@ pub fn regressions<'a>(
     before: &ClusterHealth,
     after: &'a ClusterHealth,
     restarted: &[&str],
-) -> Vec<&'a Assessment> {
+) -> Vec<&'a Problem<Aspect>> {
     let has_api_server = before.ready_api_servers().iter().any(|it| restarted.contains(it));
-    let is_new = |fault: &&Assessment| {
-        let aspect = if fault.aspect == Aspect::Reach { Aspect::Service } else { fault.aspect };
-        let host = fault.host.as_deref();
-        let earlier = || before.assessments.iter().filter(move |it| it.aspect == aspect);
-        let was_good = earlier().any(|it| {
-            it.severity == Severity::Good && (host.is_none() || it.host.as_deref() == host)
-        });
+    let is_new = |fault: &&Problem<Aspect>| {
+        let aspect = if fault.check == Aspect::Reach { Aspect::Service } else { fault.check };
+        let host = fault.host();
+        let earlier = || before.assessments.iter().filter(move |it| it.check == aspect);
+        let was_good = earlier()
+            .any(|it| it.severity == Severity::Good && (host.is_none() || it.host() == host));
         let is_local = host.is_some_and(|host| restarted.contains(&host));
         let count =
-            |health: &ClusterHealth| health.faults().filter(|it| it.aspect == aspect).count();
+            |health: &ClusterHealth| health.faults().filter(|it| it.check == aspect).count();
         let has_spread = count(after) > count(before);
         match blame(aspect) {
-            _ if fault.follows_a_deleted_node() => false,
+            _ if follows_a_deleted_node(fault) => false,
             Blame::Node => was_good && is_local,
             Blame::NodeAndClients => {
                 was_good
-                    && (is_local || (has_api_server && host.is_some() && fault.is_loss_of_node()))
+                    && (is_local || (has_api_server && host.is_some() && is_loss_of_node(fault)))
             }
             Blame::Network => {
                 was_good && (has_spread || (is_local && aspect == Aspect::ServiceRules))
@@ -132,7 +130,7 @@ mod tests {
                 '-' => Severity::Bad,
                 _ => Severity::Unknown,
             };
-            Assessment::new(aspect, severity, "down").on(host)
+            Problem::of(aspect, severity, "down").on(host)
         };
         let assessments = SERVERS.into_iter().zip(states.chars()).map(assess).collect();
         ClusterHealth { assessments, ..ClusterHealth::default() }

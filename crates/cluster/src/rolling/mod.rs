@@ -11,11 +11,12 @@ mod tests;
 mod version;
 
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::quorum::quorum;
 pub use server_order::ServerCondition;
 
 use super::layout::ServerComponents;
-use super::safety::{SafetyFinding, SafetyRule, node_of};
+use super::safety::{SafetyRule, node_of};
 use super::view::{ClusterView, MemberView};
 
 /// The maximum lag, in log entries, at which a member counts as caught up. While clients write, a
@@ -37,12 +38,15 @@ pub fn order(view: Option<&ClusterView>, servers: &mut [String]) {
 ///
 /// # Errors
 /// Fails if a stop would lose quorum. The finding gives the voter counts and an alternative.
-pub fn check_feasible(view: Option<&ClusterView>, servers: &[String]) -> Result<(), SafetyFinding> {
+pub fn check_feasible(
+    view: Option<&ClusterView>,
+    servers: &[String],
+) -> Result<(), Problem<SafetyRule>> {
     let Some(view) = view.filter(|view| !view.members.is_empty()) else { return Ok(()) };
     if view.leader_id.is_none() {
         let message = "the cluster has no leader that a quorum follows";
         let hint = Remedy::up().which("starts the servers that are down").then_again();
-        return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(hint));
+        return Err(SafetyRule::QuorumLost.violated(message).advise(hint));
     }
     let voters: Vec<&MemberView> = view.members.iter().filter(|member| member.voter).collect();
     let is_selected =
@@ -68,7 +72,7 @@ pub fn check_feasible(view: Option<&ClusterView>, servers: &[String]) -> Result<
         Remedy::run(&format!("remove {name}")).when(&format!("{name} is lost for good"))
     };
     let remedy = down.iter().map(remove).fold(start, Remedy::or);
-    Err(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint(remedy))
+    Err(SafetyRule::QuorumRisk.violated(message).advise(remedy))
 }
 
 /// Checks that the server `node` may stop: there is a leader, no learner, and enough other voters

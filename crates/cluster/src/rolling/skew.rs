@@ -3,10 +3,11 @@
 //! The rules are the Kubernetes version skew policy and etcd's supported upgrade paths.
 
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::Problem;
 
 pub use super::version::{Version, is_newer};
 use crate::layout::Distribution;
-use crate::safety::{SafetyFinding, SafetyRule};
+use crate::safety::SafetyRule;
 
 /// The maximum number of minor versions that a kubelet may be behind the API servers.
 const KUBELET_SKEW_MINORS_MAX: i64 = 3;
@@ -63,7 +64,7 @@ impl ParsedNodeVersion<'_> {
 pub fn check_version_skew(
     store: SkewDatastore,
     nodes: &[NodeVersion],
-) -> Result<(), SafetyFinding> {
+) -> Result<(), Problem<SafetyRule>> {
     check(store, (store != SkewDatastore::Own).then_some(Distribution::K3s), nodes)
 }
 
@@ -72,7 +73,7 @@ pub(crate) fn check(
     store: SkewDatastore,
     distribution: Option<Distribution>,
     nodes: &[NodeVersion],
-) -> Result<(), SafetyFinding> {
+) -> Result<(), Problem<SafetyRule>> {
     let read = |text: &Option<String>| text.as_deref().and_then(Version::parse);
     let steps: Vec<ParsedNodeVersion<'_>> = nodes
         .iter()
@@ -133,7 +134,7 @@ impl SkewChecker<'_> {
         &self,
         step: &ParsedNodeVersion<'_>,
         to: Version,
-    ) -> Result<(), SafetyFinding> {
+    ) -> Result<(), Problem<SafetyRule>> {
         let is_server = step.source.is_server;
         let oldest = || self.servers().filter_map(|server| server.current).min();
         // A new server must not be older than the oldest existing one. Agents are checked
@@ -160,7 +161,7 @@ impl SkewChecker<'_> {
         let reason = etcd.map_or_default(|reason| format!(" ({reason})"));
         let message =
             format!("{affected}, and {to} is older: downgrades are not supported{reason}");
-        Err(skew_finding(message).hint(self.downgrade_remedy(to)))
+        Err(SafetyRule::VersionSkew.violated(message).advise(self.downgrade_remedy(to)))
     }
 
     /// Puts the harmless answer first, because the inventory often lags behind `upgrade --to`.
@@ -183,7 +184,7 @@ impl SkewChecker<'_> {
         &self,
         step: &ParsedNodeVersion<'_>,
         to: Version,
-    ) -> Result<(), SafetyFinding> {
+    ) -> Result<(), Problem<SafetyRule>> {
         let is_far = |from: Version| from.minors_to(to).is_none_or(|minors| minors > 1);
         let behind = self
             .servers()
@@ -195,7 +196,9 @@ impl SkewChecker<'_> {
             .describe_versions(|other| other.source.is_server && other.current.is_some_and(is_far));
         let to = step.source.to.as_deref().unwrap_or_default();
         let message = format!("{affected}, and {to} is more than one minor ahead");
-        Err(skew_finding(message).hint(self.intermediate_version_hint(lowest)))
+        Err(SafetyRule::VersionSkew
+            .violated(message)
+            .advise(self.intermediate_version_hint(lowest)))
     }
 
     /// Checks that all servers run an etcd patch release from which the next minor version can
@@ -204,7 +207,7 @@ impl SkewChecker<'_> {
         &self,
         step: &ParsedNodeVersion<'_>,
         to: Version,
-    ) -> Result<(), SafetyFinding> {
+    ) -> Result<(), Problem<SafetyRule>> {
         if self.store != SkewDatastore::Etcd {
             return Ok(());
         }
@@ -228,11 +231,17 @@ impl SkewChecker<'_> {
             to.etcd().minor,
             lowest.etcd().minor,
         );
-        Err(skew_finding(message).hint(self.intermediate_version_hint(lowest)))
+        Err(SafetyRule::VersionSkew
+            .violated(message)
+            .advise(self.intermediate_version_hint(lowest)))
     }
 
     /// Checks that an agent is not newer than the servers.
-    fn check_agent(&self, step: &ParsedNodeVersion<'_>, to: Version) -> Result<(), SafetyFinding> {
+    fn check_agent(
+        &self,
+        step: &ParsedNodeVersion<'_>,
+        to: Version,
+    ) -> Result<(), Problem<SafetyRule>> {
         let is_older_than_agent = |server: &ParsedNodeVersion<'_>| {
             server
                 .final_version()
@@ -248,12 +257,13 @@ impl SkewChecker<'_> {
             "{agent} would get {to}, and {} has {server_version}: agents must not be newer than servers",
             server.source.node
         );
-        Err(skew_finding(message)
-            .hint(format!("upgrade the servers first, or give {agent} {server_version}")))
+        Err(SafetyRule::VersionSkew
+            .violated(message)
+            .advise(format!("upgrade the servers first, or give {agent} {server_version}")))
     }
 
     /// Checks that no kubelet ends up too far behind the servers.
-    fn check_kubelet_skew(&self) -> Result<(), SafetyFinding> {
+    fn check_kubelet_skew(&self) -> Result<(), Problem<SafetyRule>> {
         if self.store == SkewDatastore::Own {
             return Ok(());
         }
@@ -277,7 +287,9 @@ impl SkewChecker<'_> {
             self.describe_versions(is_too_old)
         );
         let agents = Remedy::run(&format!("upgrade --limit agents --to {current}"));
-        Err(skew_finding(message).hint(agents.to("upgrade the agents first").then_again()))
+        Err(SafetyRule::VersionSkew
+            .violated(message)
+            .advise(agents.to("upgrade the agents first").then_again()))
     }
 
     /// Formats the current versions, as in "server1, server2 run v1.30.4+k3s1; server3 runs
@@ -330,15 +342,11 @@ pub(crate) fn select_version(distribution: Distribution, version: &str) -> Remed
     Remedy::manual(format!("set `{setting}: {version}` in the inventory, and update any {files}"))
 }
 
-fn skew_finding(message: String) -> SafetyFinding {
-    SafetyFinding::new(SafetyRule::VersionSkew, message)
-}
-
 /// Like [`check_version_skew`], for the Kubernetes programs of built-in nodes.
 ///
 /// # Errors
 /// Fails if a change is not allowed.
-pub fn check_kubernetes_skew(nodes: &[NodeVersion]) -> Result<(), SafetyFinding> {
+pub fn check_kubernetes_skew(nodes: &[NodeVersion]) -> Result<(), Problem<SafetyRule>> {
     check(SkewDatastore::Own, Some(Distribution::Embedded), nodes)
 }
 
@@ -358,7 +366,7 @@ mod tests {
     /// Returns the message and the hint of the refusal.
     fn refused(store: SkewDatastore, nodes: &[NodeVersion]) -> (String, String) {
         let skew_finding = check_version_skew(store, nodes).unwrap_err();
-        (skew_finding.message, skew_finding.hint.unwrap())
+        (skew_finding.message, skew_finding.remedy.to_string())
     }
 
     #[test]
@@ -390,7 +398,7 @@ mod tests {
             ("v1.36.3+k3s1", "own build", ok),
         ] {
             let judged = check_version_skew(SkewDatastore::Etcd, &[server("server1", now, to)]);
-            let hint = judged.err().and_then(|skew_finding| skew_finding.hint).unwrap_or_default();
+            let hint = judged.err().map_or_default(|problem| problem.remedy.to_string());
             let is_right =
                 if expected.is_empty() { hint.is_empty() } else { hint.contains(expected) };
             assert!(is_right, "{now} -> {to}: {hint:?} instead of {expected:?}");
@@ -505,14 +513,14 @@ mod tests {
         assert_eq!(own("0.1.3", "0.1.1"), Ok(()), "a patch downgrade is allowed");
         assert_eq!(own("0.1.3", "0.2.0"), Ok(()));
         let far = own("0.1.3", "0.3.0").unwrap_err();
-        assert_eq!(far.hint.as_deref(), Some("upgrade to 0.2 first, then to the next"));
+        assert_eq!(far.remedy.to_string(), "upgrade to 0.2 first, then to the next");
         assert!(own("0.2.0", "0.1.3").is_err() && own("0.9.0", "1.0.0").is_err());
     }
 
     #[test]
     fn a_downgrade_is_answered_with_the_newest_running_version() {
         let nodes = [agent("a", "v1.34.1", "v1.33.4"), server("b", "v1.34.3", "v1.33.4")];
-        let hint = check_kubernetes_skew(&nodes).unwrap_err().hint.unwrap();
+        let hint = check_kubernetes_skew(&nodes).unwrap_err().remedy.to_string();
         assert!(hint.starts_with("to keep v1.34.3, set `kubernetes_version: v1.34.3`"), "{hint}");
         assert!(refused(SkewDatastore::Etcd, &nodes).1.contains("`k3s_version: v1.34.3`"));
         assert!(refused(SkewDatastore::Own, &nodes).1.starts_with("to undo an upgrade"));

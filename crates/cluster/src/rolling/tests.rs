@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::safety::describe;
 use crate::view::NodeView;
 
 fn member(number: usize, voter: bool, healthy: bool, lag: u64) -> MemberView {
@@ -112,7 +113,7 @@ fn infeasible_change_is_refused_up_front() {
     let two_of_three = view(&[true, true, false]);
     let finding = check_feasible(Some(&two_of_three), &names(2)).unwrap_err();
     assert_eq!(
-        finding.to_string(),
+        describe(&finding),
         "quorum-risk: stopping server1 would leave 1 of 3 voters, 2 are needed: server3 is down"
     );
     assert_eq!(check_feasible(Some(&two_of_three), &names(3)), Ok(()), "server3 is started first");
@@ -123,7 +124,7 @@ fn infeasible_change_is_refused_up_front() {
         "no healthy server is stopped"
     );
     let lost = check_feasible(Some(&view(&[true, false, false])), &names(3)).unwrap_err();
-    assert_eq!(lost.rule, SafetyRule::QuorumLost);
+    assert_eq!(lost.check, SafetyRule::QuorumLost);
     assert_eq!(check_feasible(Some(&view(&[true])), &names(1)), Ok(()));
     assert_eq!(check_feasible(None, &names(3)), Ok(()));
 }

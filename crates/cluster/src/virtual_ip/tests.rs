@@ -1,6 +1,7 @@
+use k3sup_rs_core::problem::{Problem, Severity};
+
 use super::*;
 use crate::checks::virtual_ip::{check_operation, check_settings};
-use crate::checks::{Finding, Severity};
 
 const CONFIG: &str = "10.0.0.11 # s1\n10.0.0.12 # s2\n10.0.0.10 dev eth0\n";
 
@@ -30,9 +31,9 @@ fn cluster<'a>(setting: &str, facts: &'a [Facts]) -> VirtualIp<'a> {
 }
 
 #[track_caller]
-fn assert_reports(findings: &[Finding], expected: &str) {
+fn assert_reports(findings: &[Problem], expected: &str) {
     let bad = findings.iter().filter(|it| it.severity == Severity::Bad);
-    let text: String = bad.map(Finding::line).collect();
+    let text: String = bad.map(Problem::line).collect();
     assert!(text.contains(expected) && text.is_empty() == expected.is_empty(), "{text}");
 }
 

@@ -3,9 +3,10 @@
 use futures::channel::oneshot;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::checks::workloads::check_applications_with;
-use k3sup_rs_cluster::checks::{Check, Finding, workloads};
+use k3sup_rs_cluster::checks::workloads;
+use k3sup_rs_cluster::checks::workloads::check_applications;
 use k3sup_rs_cluster::protocol::{ConditionProblem, ConditionRequest, ConditionState};
+use k3sup_rs_core::problem::{Check, Problem};
 use k3sup_rs_kube::conditions::check_conditions;
 use k3sup_rs_kube::maintenance::lasting_budgets;
 use k3sup_rs_kube::outages::survey_with_data;
@@ -20,7 +21,7 @@ pub(crate) async fn examine(
     inventory: &Inventory,
     connector: &InventoryConnector,
     after_host_checks: oneshot::Receiver<()>,
-) -> Vec<Finding> {
+) -> Vec<Problem> {
     let mut findings = Vec::from_iter(check_endpoint(inventory));
     let client = match super::connect(inventory, connector).await {
         Ok(client) => client,
@@ -51,7 +52,7 @@ pub(crate) async fn examine(
             }
         }
     }
-    findings.extend(check_applications_with(&facts, &stateful));
+    findings.extend(check_applications(&facts, &stateful));
     findings.extend(Box::pin(examine_conditions(inventory, &client)).await);
     // The only node is never drained.
     if facts.nodes.len() > 1 {
@@ -66,7 +67,7 @@ pub(crate) async fn examine(
 }
 
 /// Checks the maintenance conditions of all hosts. A problem counts unless all of them ignore it.
-async fn examine_conditions(inventory: &Inventory, client: &Client) -> Vec<Finding> {
+async fn examine_conditions(inventory: &Inventory, client: &Client) -> Vec<Problem> {
     let (engine, mut request, mut all) = (Engine::new(), ConditionRequest::default(), Vec::new());
     for host in crate::volume::placement::hosts(inventory) {
         let settings = match ConditionSettings::of(&engine, &host.vars) {
@@ -99,7 +100,7 @@ async fn examine_conditions(inventory: &Inventory, client: &Client) -> Vec<Findi
 }
 
 /// Checks that the kubeconfig outlives any one server, if there are several.
-fn check_endpoint(inventory: &Inventory) -> Option<Finding> {
+fn check_endpoint(inventory: &Inventory) -> Option<Problem> {
     let mut servers = super::api_servers(inventory);
     let (first, _) = (servers.next()?, servers.next()?);
     let url = kubeconfig::api_url(inventory, first);

@@ -11,10 +11,11 @@ use k3sup_rs_cluster::members;
 use k3sup_rs_cluster::members::RemovalImpact;
 use k3sup_rs_cluster::protocol::Maintenance;
 use k3sup_rs_cluster::rolling::gates;
-use k3sup_rs_cluster::safety::{SafetyFinding, node_of};
+use k3sup_rs_cluster::safety::{SafetyRule, describe, node_of};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::settings::configured_address;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_safeguards::drain_options;
@@ -277,8 +278,9 @@ async fn is_reachable(inventory: &Inventory, connector: &InventoryConnector, nam
 }
 
 /// Converts a safety finding into the failure that stops a command.
-pub(crate) fn refused(finding: &SafetyFinding) -> Failure {
-    Refusal::new(format!("the operation is not safe: {finding}"), finding.remedy()).into()
+pub(crate) fn refused(finding: &Problem<SafetyRule>) -> Failure {
+    let message = format!("the operation is not safe: {}", describe(finding));
+    Refusal::new(message, finding.remedy.clone()).into()
 }
 
 impl LeavingNode {

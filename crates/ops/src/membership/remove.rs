@@ -1,7 +1,7 @@
 //! Removes nodes from the cluster permanently.
 
 use k3sup_rs_ansible::inventory::{HostMention, Inventory};
-use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule};
+use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_kube::maintenance::pinned_workloads;
@@ -36,7 +36,7 @@ pub async fn remove(context: &Context, names: &[&str]) -> Result<RemoveOutcome, 
         let remedy = Remedy::manual("leave a server out of the list")
             .or(Remedy::run("reset").when("the cluster is to end"));
         let message = "no server would remain: the cluster would end";
-        return Err(refused(&SafetyFinding::new(SafetyRule::QuorumLost, message).hint(remedy)));
+        return Err(refused(&SafetyRule::QuorumLost.violated(message).advise(remedy)));
     }
     OperationRequest::new(context, OperationSpec::REMOVE, inventory)
         .about_each(names)

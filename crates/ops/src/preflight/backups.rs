@@ -1,11 +1,11 @@
 //! The part of `doctor` that asks what would outlast the loss of all machines.
 
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::checks::{Check, Finding, Severity};
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem, Severity};
 use k3sup_rs_runner::reach::InventoryConnector;
 
-use super::total_loss::{Prediction, Risk, Volumes};
+use super::total_loss::{Prediction, Volumes};
 use crate::snapshot::s3_checks;
 use crate::snapshot::s3_probe::S3ProbeResult;
 use crate::volume::exposure::OwnAddresses;
@@ -17,33 +17,11 @@ use crate::{Context, kubernetes};
 /// The value of the finding whose message says what could be restored after a total loss.
 pub const TOTAL_LOSS: &str = "total loss";
 
-fn finding(
-    check: Check,
-    severity: Severity,
-    value: &str,
-    message: String,
-    remedy: Option<Remedy>,
-) -> Finding {
-    let why = "only a backup outside the cluster outlasts its machines";
-    let (value, action) = (value.to_owned(), remedy.map(String::from));
-    Finding {
-        check,
-        host: None,
-        severity,
-        value,
-        message,
-        why,
-        action,
-        forceable: false,
-        fixable: false,
-    }
-}
-
 pub(super) async fn examine(
     context: &Context,
     inventory: &Inventory,
     connector: &InventoryConnector,
-) -> Vec<Finding> {
+) -> Vec<Problem> {
     let cluster = async {
         let (mut placement, mut services) = (Placement::default(), Vec::new());
         if kubernetes::is_enabled(inventory) {
@@ -64,27 +42,22 @@ pub(super) async fn examine(
         .map(|(placement, _, survey)| Volumes { placement, after_loss: survey.after_loss(&own) });
     let Prediction { summary, risks } =
         Prediction::new(context, inventory, bucket.as_ref(), &own, volumes).await;
-    let mut findings = vec![finding(Check::Snapshots, Severity::Good, TOTAL_LOSS, summary, None)];
-    findings.extend(risks.into_iter().map(|Risk { message, advice }| {
-        let remedy = Remedy::from_hint(&advice);
-        finding(Check::Snapshots, Severity::Warning, "not off-site", message, Some(remedy))
-    }));
+    let mut findings = vec![Problem::passed(Check::Snapshots, TOTAL_LOSS).map_message(|_| summary)];
+    findings.extend(risks);
     let volumes = cluster.map(|(placement, _, survey)| survey.list(inventory, &placement));
     if let Some(S3ProbeResult { failure: Some(reason), is_rejected, .. }) = bucket {
         let severity = if is_rejected { Severity::Bad } else { Severity::Warning };
         let remedy = Remedy::manual("correct `snapshot.s3` or the connection to its endpoint");
-        findings.push(finding(
-            Check::Snapshots,
-            severity,
-            "S3",
-            format!("`snapshot.s3` does not work on {reason}"),
-            Some(remedy.then(Remedy::up())),
-        ));
+        let message = format!("`snapshot.s3` does not work on {reason}");
+        let problem = Problem::warning(Check::Snapshots, "S3", message).rated(severity);
+        findings.push(problem.advise(remedy.then(Remedy::up())));
     }
     let VolumeList { volumes, problems, .. } =
         volumes.filter(|_| volume::is_enabled(inventory)).unwrap_or_default();
-    let mut add = |severity, message, remedy| {
-        findings.push(finding(Check::Volumes, severity, "backup", message, Some(remedy)));
+    let mut add = |severity, message: String, remedy: Remedy| {
+        findings.push(
+            Problem::warning(Check::Volumes, "backup", message).rated(severity).advise(remedy),
+        );
     };
     let (repair, backup) = (|| Remedy::manual("remove the cause"), || Remedy::run("volume backup"));
     for problem in problems {
@@ -98,12 +71,9 @@ pub(super) async fn examine(
             add(severity, format!("volume {}: {text}", volume.claim), repair().then(backup()));
         }
         for (fact, advice) in volume.describe_holds() {
-            add(
-                Severity::Warning,
-                format!("volume {}: {fact}", volume.claim),
-                Remedy::from_hint(&advice),
-            );
+            add(Severity::Warning, format!("volume {}: {fact}", volume.claim), advice);
         }
     }
-    findings
+    let why = "only a backup outside the cluster outlasts its machines";
+    findings.into_iter().map(|finding| finding.with_impact(why)).collect()
 }

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_cluster::checks::ClusterFacts;
 use k3sup_rs_cluster::checks::boot::{COMMAND_LINES, with_memory_control_group};
-use k3sup_rs_cluster::checks::{ClusterFacts, Finding};
 use k3sup_rs_cluster::protocol::{CommandSpec, FileContent};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_runner::waiter::Waiter;
 use k3sup_rs_ssh::RemoteError;
@@ -36,12 +37,12 @@ pub(super) async fn fix(
     inventory: &Inventory,
     connector: &InventoryConnector,
     cluster: &ClusterFacts,
-    findings: &[Finding],
+    findings: &[Problem],
 ) -> Result<bool, Failure> {
-    let fixable_hosts = findings.iter().filter(|finding| finding.fixable).filter_map(|finding| {
-        let name = finding.host.as_deref()?;
-        inventory.host(name)
-    });
+    let fixable_hosts = findings
+        .iter()
+        .filter(|finding| finding.is_fixable)
+        .filter_map(|finding| inventory.host(finding.host()?));
     let hosts: Vec<&Host> = fixable_hosts.collect();
     if hosts.is_empty() {
         context.warning("note: --fix found nothing that it can fix");

@@ -15,11 +15,11 @@ use futures::future::OptionFuture;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::checks::{
-    Check, ClusterFacts, Finding, HostObservation, Severity, acknowledge, acknowledgement_problem,
-    refusal,
+    ClusterFacts, Finding, HostObservation, acknowledge, acknowledgement_problem, refuse_start,
 };
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::{Check, Problem, Severity, Subject};
 use k3sup_rs_core::yaml::report;
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_runner::event::{Event, EventSink};
@@ -49,9 +49,14 @@ pub async fn preflight(
     let check = || run_checks(context, &inventory, limit, &connector, SurveyPurpose::Preflight);
     let (cluster, findings) = check().await?;
     if request.fix && fix::fix(context, &inventory, &connector, &cluster, &findings).await? {
-        return Ok(check().await?.1);
+        return Ok(render(context, check().await?.1));
     }
-    Ok(findings)
+    Ok(render(context, findings))
+}
+
+fn render(context: &Context, problems: Vec<Problem>) -> Vec<Finding> {
+    let inventories = context.options.quoted_inventories();
+    problems.into_iter().map(|problem| Finding::new(problem, &inventories)).collect()
 }
 
 /// Runs the preflight checks and the checks of a running cluster.
@@ -77,19 +82,25 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
     );
     let (_, mut findings) = findings?;
     let surveyed: Vec<String> =
-        findings.iter().filter_map(|finding| finding.host.clone()).collect();
+        findings.iter().filter_map(|finding| finding.host().map(str::to_owned)).collect();
     for mut finding in workloads.unwrap_or_default() {
-        if finding.check == Check::Volumes && crate::volume::is_enabled(&inventory) {
+        if finding.check == Check::Volumes
+            && crate::volume::is_enabled(&inventory)
+            && !finding.remedy.is_empty()
+        {
             let step = "use replicated storage if they cannot wait until `replace` has restored \
                         their backups";
-            finding.action = finding.action.map(|_| Remedy::manual(step).into());
+            finding.remedy = Remedy::manual(step);
         }
         // An adopted node may have another name than its host.
-        if let Some(node) = finding.host.take_if(|node| !surveyed.contains(node)) {
+        if let Some(node) =
+            finding.host().map(str::to_owned).filter(|node| !surveyed.contains(node))
+        {
             if limit.is_some() || finding.severity < Severity::Warning {
                 continue;
             }
             finding.message = format!("node {node}: {}", finding.message);
+            finding.subject = Subject::Cluster;
         }
         findings.push(finding);
     }
@@ -101,16 +112,15 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
     }
     acknowledge_warnings(context, &inventory, &mut findings);
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
-    Ok(findings)
+    Ok(render(context, findings))
 }
 
 /// Applies `doctor_acknowledged`. A finding about the whole cluster uses the first server's list.
-fn acknowledge_warnings(context: &Context, inventory: &Inventory, findings: &mut [Finding]) {
+fn acknowledge_warnings(context: &Context, inventory: &Inventory, findings: &mut [Problem]) {
     let (engine, mut problems) = (Engine::new(), BTreeSet::new());
     for finding in findings {
         let host = finding
-            .host
-            .as_deref()
+            .host()
             .and_then(|name| inventory.host(name))
             .or_else(|| inventory.servers().next());
         let Some(host) = host.filter(|it| it.vars.get("doctor_acknowledged").is_some()) else {
@@ -129,20 +139,14 @@ fn acknowledge_warnings(context: &Context, inventory: &Inventory, findings: &mut
 }
 
 /// Warns if this control node's last run on the cluster was killed.
-fn interrupted_run(inventory: &Inventory) -> Option<Finding> {
+fn interrupted_run(inventory: &Inventory) -> Option<Problem> {
     let runs = journal::list(Some(&inventory.cluster_name), usize::MAX).ok()?;
     let run = runs.into_iter().find(|run| !run.check)?;
-    (run.outcome == RunStatus::Died).then(|| Finding {
-        check: Check::Settings,
-        host: None,
-        severity: Severity::Warning,
-        value: "interrupted".to_owned(),
-        message: format!("the last run, `{}`, was interrupted", run.beginning.what),
-        why: "an unfinished operation may have changed only some of the hosts",
-        action: Some(Remedy::manual("to finish it, run the same command again").into()),
-        forceable: false,
-        fixable: false,
-    })
+    let message = format!("the last run, `{}`, was interrupted", run.beginning.what);
+    let problem = Problem::warning(Check::Settings, "interrupted", message)
+        .with_impact("an unfinished operation may have changed only some of the hosts")
+        .advise("to finish it, run the same command again");
+    (run.outcome == RunStatus::Died).then_some(problem)
 }
 
 /// Returns the inventory and a connector to its hosts.
@@ -182,10 +186,9 @@ async fn run_checks(
     limit: Option<&str>,
     connector: &InventoryConnector,
     purpose: SurveyPurpose,
-) -> Result<(ClusterFacts, Vec<Finding>), Failure> {
+) -> Result<(ClusterFacts, Vec<Problem>), Failure> {
     let job = read_only_job(inventory, limit, connector);
-    let inventories = context.options.quoted_inventories();
-    examine(job, purpose, &inventories, &mut WarningSink(context)).await
+    examine(job, purpose, &mut WarningSink(context)).await
 }
 
 /// Returns a job that changes nothing. Its `stamp` is the start time in seconds since the Unix
@@ -229,13 +232,10 @@ pub(crate) async fn check_joining_host(
         refuse_foreign_data(&cluster, name)?;
     }
     // The other findings about data concern the node that leaves, and other hosts do not block it.
-    let is_relevant = |finding: &&Finding| {
-        finding.host.as_deref() == Some(name)
-            && !matches!(finding.check, Check::Reach | Check::Data)
+    let is_relevant = |finding: &Problem| {
+        finding.host() == Some(name) && !matches!(finding.check, Check::Reach | Check::Data)
     };
-    let blocking: Vec<&Finding> =
-        findings.iter().filter(is_relevant).filter(|finding| finding.stops(force)).collect();
-    if blocking.is_empty() { Ok(()) } else { Err(refusal(&blocking)) }
+    refuse_start(findings.into_iter().filter(is_relevant), force)
 }
 
 /// Refuses the host `name` if it has data under a CA that no other host has.

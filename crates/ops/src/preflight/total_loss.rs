@@ -3,7 +3,9 @@
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::snapshots::SnapshotView;
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::{Check, Problem};
 use k3sup_rs_distribution::settings::{configured_address, eval_host_var};
 use k3sup_rs_volumes::{BackupChoice, Volume};
 
@@ -22,13 +24,12 @@ use crate::{Context, cluster_state, units};
 #[derive(Default)]
 pub(super) struct Prediction {
     pub(super) summary: String,
-    pub(super) risks: Vec<Risk>,
+    pub(super) risks: Vec<Problem>,
 }
 
-/// A reason why an existing backup or snapshot would not come back.
-pub(super) struct Risk {
-    pub(super) message: String,
-    pub(super) advice: String,
+/// Reports a reason why an existing backup or snapshot would not come back.
+fn risk(message: String, remedy: Remedy) -> Problem {
+    Problem::warning(Check::Snapshots, "not off-site", message).advise(remedy)
 }
 
 /// The running cluster's volumes and repositories.
@@ -65,7 +66,7 @@ impl Prediction {
                 }
                 Err(failure) => Err(prediction.refute(
                     format!("this machine cannot read the newest snapshot in S3, as a restore would: {}", failure.message),
-                    "remove the cause; then run `k3sup-rs snapshot rehearse --from s3`",
+                    Remedy::manual("remove the cause").then(Remedy::run("snapshot rehearse --from s3")),
                 )),
             };
         }
@@ -85,8 +86,8 @@ impl Prediction {
     }
 
     /// Notes a risk, and returns its `message`.
-    fn refute(&mut self, message: String, advice: &str) -> String {
-        self.risks.push(Risk { message: message.clone(), advice: advice.to_owned() });
+    fn refute(&mut self, message: String, remedy: Remedy) -> String {
+        self.risks.push(risk(message.clone(), remedy));
         message
     }
 
@@ -125,7 +126,8 @@ impl Prediction {
                     "the snapshots in S3 would be lost too, because {} is {owner}",
                     bucket.server.name
                 ),
-                "move `snapshot.s3` to storage outside the cluster; then run `k3sup-rs up`",
+                Remedy::manual("move `snapshot.s3` to storage outside the cluster")
+                    .then(Remedy::up()),
             ));
         }
         latest_in_s3(&bucket.snapshots).ok_or_else(|| NONE.to_owned())
@@ -141,7 +143,9 @@ impl Prediction {
             return Err(self.refute(
                 "the newest snapshot in S3 needs a token that neither the inventory nor this machine has".to_owned(),
                 // The snapshot may predate a rotation, and only the current token is stored.
-                "run `k3sup-rs snapshot save`; then run `k3sup-rs snapshot rehearse --from s3`, which stores the servers' token; then keep a copy of it",
+                Remedy::run("snapshot save")
+                    .then(Remedy::run("snapshot rehearse --from s3").which("stores the servers' token"))
+                    .then(Remedy::manual("keep a copy of it")),
             ));
         }
         let (age, token) = (age(view.created_unix_s), token_place(inventory));
@@ -156,9 +160,17 @@ impl Prediction {
         snapshot: Option<&Placement>,
     ) -> String {
         let AfterLoss { repositories, exposures, mounts } = &volumes.after_loss;
-        self.risks.extend(exposures.iter().map(|it| Risk {
-            message: format!("{}, so its backups would not be restored after a total loss", it.reason),
-            advice: format!("{}; then run `k3sup-rs up`. If a new host would reach it all the same, set `volume_backup.off_site: true`", it.remedy),
+        self.risks.extend(exposures.iter().map(|exposure| {
+            let message = format!(
+                "{}, so its backups would not be restored after a total loss",
+                exposure.reason
+            );
+            let declare =
+                "a new host would reach it all the same, set `volume_backup.off_site: true`";
+            risk(
+                message,
+                Remedy::manual(exposure.remedy.to_string()).then(Remedy::up()).or_if(declare),
+            )
         }));
         let backup_times = |placement| -> Vec<(&Volume, u64)> {
             let forecast = Forecast::new(
@@ -188,7 +200,7 @@ impl Prediction {
                     "volume {} has a backup, but the newest snapshot in S3 does not have its claim",
                     volume.claim
                 ),
-                "run `k3sup-rs snapshot save`",
+                Remedy::run("snapshot save"),
             );
         }
         let total = volumes.placement.volumes.iter().filter(|it| it.is_local_and_bound()).count();

@@ -2,7 +2,7 @@
 
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::addresses::{
-    AddressPlan, ClusterAddresses, NodeAddresses, Obstacle, ObstacleKind, refuse,
+    AddressPlan, ClusterAddresses, NodeAddresses, ObstacleKind, refuse,
 };
 use k3sup_rs_core::error::Failure;
 
@@ -29,8 +29,7 @@ pub(super) async fn plan(
 
 /// Refuses the addresses that a reset cannot apply, and returns a note for each that changes.
 pub(super) fn check(plan: &AddressPlan) -> Result<Vec<String>, Failure> {
-    let remains = |obstacle: &&Obstacle| obstacle.kind != ObstacleKind::NeedsReset;
-    refuse(&plan.obstacles.iter().filter(remains).collect::<Vec<_>>())?;
+    refuse(plan.obstacles.iter().filter(|obstacle| obstacle.check != ObstacleKind::NeedsReset))?;
     Ok(plan.changes.iter().map(ToString::to_string).collect())
 }
 

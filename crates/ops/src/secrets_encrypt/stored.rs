@@ -1,9 +1,10 @@
 //! The Secrets as the datastore holds them. A server's configuration says only how it writes new ones.
 
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::checks::{Finding, check_secrets, plain_secrets};
+use k3sup_rs_cluster::checks::{check_secrets, plain_secrets};
 use k3sup_rs_cluster::protocol::{ApiAction, StoredSecrets};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::operation::Operation;
@@ -45,7 +46,7 @@ fn is_configured(inventory: &Inventory) -> bool {
 pub(crate) async fn examine(
     inventory: &Inventory,
     connector: &InventoryConnector,
-) -> Option<Finding> {
+) -> Option<Problem> {
     let stored = inspect(inventory, connector).await.map_err(|it| it.message.replace('\n', "; "));
     check_secrets(stored.as_ref().map_err(String::as_str), is_configured(inventory))
 }

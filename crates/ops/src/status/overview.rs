@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::checks::Severity;
-use k3sup_rs_cluster::health::{Aspect, Assessment, ClusterHealth, HealthScope, NodeState};
+use k3sup_rs_cluster::health::{Aspect, ClusterHealth, HealthScope, NodeState};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::{ClusterView, NodeView};
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Problem, Severity};
 use k3sup_rs_runner::reach::InventoryConnector;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -144,9 +144,9 @@ impl Overview {
             }
         }
         let mut hosts = Vec::new();
-        for fault in health.faults().filter(|fault| fault.host.is_some()) {
-            if !hosts.contains(&&fault.host) {
-                hosts.push(&fault.host);
+        for fault in health.faults().filter(|fault| fault.host().is_some()) {
+            if !hosts.contains(&fault.host()) {
+                hosts.push(fault.host());
                 self.problems.push(fault.line());
             }
         }
@@ -154,7 +154,7 @@ impl Overview {
         let unregistered = unregistered
             .map(|it| format!("{0}: Kubernetes has no Node {0}; run `k3sup-rs up`", it.name));
         let unchecked = health.assessments.iter().filter(|it| it.severity == Severity::Unknown);
-        let more: Vec<String> = unregistered.chain(unchecked.map(Assessment::line)).collect();
+        let more: Vec<String> = unregistered.chain(unchecked.map(Problem::line)).collect();
         self.problems.extend(more);
     }
 }
@@ -198,6 +198,6 @@ async fn read_health(
     };
     let message = format!("Kubernetes was not checked: {reason}");
     let mut health = ClusterHealth::default();
-    health.assessments.push(Assessment::new(Aspect::Node, Severity::Unknown, message));
+    health.assessments.push(Problem::of(Aspect::Node, Severity::Unknown, message));
     health
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_safeguards::volumes::{restores_files, skipped_claims};
@@ -56,14 +57,14 @@ pub struct VolumeReport {
 
 impl VolumeReport {
     /// Describes each backup that does not expire, with the advice for it.
-    pub(crate) fn describe_holds(&self) -> impl Iterator<Item = (String, String)> {
+    pub(crate) fn describe_holds(&self) -> impl Iterator<Item = (String, Remedy)> {
         let claim = &self.claim;
         self.last.iter().flat_map(|it| &it.holds).map(move |id| {
             let fact = format!("it was emptied or shrank sharply after the backup {id}, which therefore does not expire");
-            let advice = format!(
-                "to return to that backup, stop the claim's pods; then run `k3sup-rs volume restore {claim} --backup {id} --overwrite`. If the current files are right, run `k3sup-rs volume backup {claim} --release`"
-            );
-            (fact, advice)
+            let restore = Remedy::run(&format!("volume restore {claim} --backup {id} --overwrite"));
+            let release = Remedy::run(&format!("volume backup {claim} --release"));
+            let remedy = Remedy::manual("stop the claim's pods").then(restore).to("return to that backup");
+            (fact, remedy.or(release.when("the current files are right")))
         })
     }
 

@@ -6,9 +6,10 @@
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
-use k3sup_rs_cluster::safety::SafetyFinding;
+use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::{RunHost, RunState};
 
 use crate::Run;
@@ -85,7 +86,7 @@ impl RunState for Provisioning<'_, '_> {
         self.0.context.warn(message);
     }
 
-    fn refuse_run(&self, finding: SafetyFinding) -> Result<(), Failure> {
+    fn refuse_run(&self, finding: Problem<SafetyRule>) -> Result<(), Failure> {
         self.0.refuse(&[finding])
     }
 }

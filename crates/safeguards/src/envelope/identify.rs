@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule, node_of};
+use k3sup_rs_cluster::safety::{SafetyRule, node_of};
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::quorum::quorum;
@@ -42,7 +42,7 @@ pub(crate) async fn identify(run: &mut Run<'_>) -> Result<(), Failure> {
     for discrepancy in discrepancies.iter().filter(|_| is_whole_command) {
         let (kind, text) = (discrepancy.kind, discrepancy.to_string());
         if kind == DiscrepancyKind::MissingServer {
-            run.report_findings(&[SafetyFinding::new(SafetyRule::UnknownMember, text)], false);
+            run.report_findings(&[SafetyRule::UnknownMember.violated(text)], false);
         } else if !kind.is_conflict() && has_phase(run, Phase::CheckBootstrap) {
             run.context.warn(text);
         }

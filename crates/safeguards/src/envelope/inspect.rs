@@ -1,8 +1,8 @@
 //! The records as the commands that change nothing see them.
 
 use futures::future::LocalBoxFuture;
-use k3sup_rs_cluster::checks::Finding;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 
 use super::history::OperationRecord;
 use super::identity::{Discrepancy, DiscrepancyKind, compare};
@@ -58,7 +58,7 @@ pub fn read_records(job: Job<'_>) -> LocalBoxFuture<'_, Result<ClusterRecords, F
 }
 
 /// Returns the findings about the identity of the observed hosts, and about unfinished operations.
-pub(crate) fn findings(run: &Run<'_>, purpose: SurveyPurpose) -> Vec<Finding> {
+pub(crate) fn findings(run: &Run<'_>, purpose: SurveyPurpose) -> Vec<Problem> {
     let observation = Observation::of(run);
     let is_doctor = purpose == SurveyPurpose::Doctor;
     let mut discrepancies = compare(&observation.evidence(run)).discrepancies;

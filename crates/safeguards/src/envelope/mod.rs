@@ -245,7 +245,7 @@ impl Envelope {
     pub(crate) fn remedy_for(&self, rule: SafetyRule) -> Option<Remedy> {
         let state = self.state.lock();
         let cause = state.unfinished.iter().find(|it| it.spec.explains.contains(&rule))?;
-        Some(Remedy::from_hint(&cause.to_string()))
+        Some(Remedy::manual(cause.to_string()))
     }
 }
 

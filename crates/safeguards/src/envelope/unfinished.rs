@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use k3sup_rs_cluster::checks::{Check, Finding, Severity};
 use k3sup_rs_cluster::protocol::Read;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::ExitCode;
+use k3sup_rs_core::problem::{Check, Problem};
 
 use super::history::{History, OperationRecord, format_time};
 use super::records::{exists, path_read};
@@ -43,23 +43,15 @@ impl Unfinished {
         }
     }
 
-    pub(super) fn finding(self) -> Finding {
+    pub(super) fn finding(self) -> Problem {
         let (check, value) = if self.spec.command == OperationSpec::ROTATE_CA.command {
             (Check::Certificates, "unfinished rotation")
         } else {
             (Check::Settings, "interrupted")
         };
-        Finding {
-            check,
-            host: None,
-            severity: Severity::Warning,
-            value: value.to_owned(),
-            message: self.message,
-            why: "an unfinished operation may have changed only some of the hosts",
-            action: Some(self.advice),
-            forceable: false,
-            fixable: false,
-        }
+        Problem::warning(check, value, self.message)
+            .advise(self.advice)
+            .with_impact("an unfinished operation may have changed only some of the hosts")
     }
 }
 

@@ -56,7 +56,7 @@ impl QuoteReader<'_, '_> {
         // Such a node has not run, so its log is about an earlier start.
         let points = boot_disks::awaited(layout, async |read| self.read(read).await).await;
         if let Some(finding) = check_awaited_mounts(self.host.name(), &points.unwrap_or_default()) {
-            return Some(format!("{}: {}", finding.message, finding.action?));
+            return Some(format!("{}: {}", finding.message, finding.remedy));
         }
         let (writer, service) = (node_writer(self.host.distribution), &layout.service);
         if writer == LogWriter::BuiltIn {

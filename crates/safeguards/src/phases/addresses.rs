@@ -113,7 +113,7 @@ pub(super) fn check_addresses(run: &Run<'_>) -> Result<(), Failure> {
     };
     // A restore has checked the servers before it stopped them.
     if !run.context.options.past_fence {
-        refuse(&plan.obstacles.iter().filter(|it| is_set_up(&it.host)).collect::<Vec<_>>())?;
+        refuse(plan.obstacles.iter().filter(|obstacle| obstacle.host().is_some_and(is_set_up)))?;
     }
     for change in plan.changes.iter().filter(|it| is_set_up(&it.host)) {
         run.context.warn(change.to_string());

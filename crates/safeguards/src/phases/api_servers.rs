@@ -5,8 +5,9 @@ use std::time::Duration;
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::health::{ClusterHealth, HealthScope};
 use k3sup_rs_cluster::rolling::gates;
-use k3sup_rs_cluster::safety::{SafetyFinding, node_of};
+use k3sup_rs_cluster::safety::{SafetyRule, node_of};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 
 use super::quorum::check_peer_ports;
 use crate::Run;
@@ -31,7 +32,7 @@ pub(crate) fn guards_kubernetes(run: &Run<'_>) -> bool {
 pub(super) async fn check_api_remains(
     run: &mut Run<'_>,
     indices: &[usize],
-) -> Option<SafetyFinding> {
+) -> Option<Problem<SafetyRule>> {
     let names: Vec<String> = run.host_names(indices);
     let stopping: Vec<&str> = names.iter().map(String::as_str).collect();
     if !guards_kubernetes(run) || stopping.is_empty() || run.server_count < 2 {
@@ -95,7 +96,8 @@ pub(crate) async fn check_spare(
                 None => {}
                 Some(finding) if is_first => return run.refuse(&[finding]),
                 // Unlike a refusal, a failed task lets the playbook undo its drain.
-                Some(SafetyFinding { message, hint, .. }) => {
+                Some(Problem { message, remedy, .. }) => {
+                    let hint = Some(remedy.to_string());
                     let outcome = ItemOutcome { hint, ..ItemOutcome::failed(message) };
                     item.stage = ItemStage::Ended(Box::new(outcome));
                 }

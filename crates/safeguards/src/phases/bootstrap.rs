@@ -1,7 +1,7 @@
 //! The decision whether each server bootstraps, joins or starts.
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_cluster::safety::SafetyRule;
+use k3sup_rs_cluster::safety::{SafetyRule, describe};
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
@@ -26,11 +26,13 @@ pub(super) fn check_bootstrap(run: &Run<'_>) -> Result<(), Failure> {
     let findings = &run.policy.bootstrap_obstacles;
     let envelope = run.policy.participation.map(Participation::envelope);
     let mut remedies = findings.iter().map(|finding| {
-        envelope.and_then(|it| it.remedy_for(finding.rule)).unwrap_or_else(|| finding.remedy())
+        envelope
+            .and_then(|it| it.remedy_for(finding.check))
+            .unwrap_or_else(|| finding.remedy.clone())
     });
     let Some(first) = remedies.next() else { return Ok(()) };
     // A server that could not be inspected is the cause, and the finding only its consequence.
-    let lacks_facts = findings.iter().all(|finding| finding.rule == SafetyRule::MayHaveData);
+    let lacks_facts = findings.iter().all(|finding| finding.check == SafetyRule::MayHaveData);
     let servers = || run.hosts.iter().filter(|host| host.is_server());
     let causes = servers()
         .filter(|_| lacks_facts)
@@ -43,9 +45,9 @@ pub(super) fn check_bootstrap(run: &Run<'_>) -> Result<(), Failure> {
         lines.push("it is not safe to continue".to_owned());
     }
     if advice.is_none() {
-        lines.extend(findings.iter().map(ToString::to_string));
+        lines.extend(findings.iter().map(describe));
     }
-    let first = advice.map_or(first, Remedy::from_hint);
+    let first = advice.map_or(first, Remedy::manual);
     let refusal = remedies.fold(Refusal::new(lines.join("\n"), first), Refusal::or);
     let mut failure = Failure::from(refusal.unchanged("the data of these servers was not changed"));
     if is_blind {

@@ -10,8 +10,9 @@ use k3sup_rs_cluster::protocol::{
     Change, MeasureRequest, MeasureResult, ProbeEndpoint, ProbeOutcome, Read, ReadResult,
 };
 use k3sup_rs_cluster::rolling;
-use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule, node_of};
+use k3sup_rs_cluster::safety::{SafetyRule, node_of};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 
 use super::api_servers::check_api_remains;
 use super::outages::check_agent_restart;
@@ -50,7 +51,7 @@ fn is_blocked(remote: &ProbeOutcome, local: &ProbeOutcome) -> bool {
 pub(crate) async fn check_safety(
     run: &mut Run<'_>,
     jobs: &[Job],
-) -> Result<Option<Vec<SafetyFinding>>, Failure> {
+) -> Result<Option<Vec<Problem<SafetyRule>>>, Failure> {
     let changes_by_host: Vec<(usize, Vec<&Change>)> =
         jobs.iter().map(|job| (job.target, job.changes().collect())).collect();
     let mut changes = changes_by_host.iter().flat_map(|(_, changes)| changes);
@@ -157,7 +158,7 @@ fn voter_address(run: &Run<'_>, host: &HostRun) -> Option<SocketAddr> {
 pub(super) async fn check_peer_ports(
     run: &mut Run<'_>,
     indices: &[usize],
-) -> Option<SafetyFinding> {
+) -> Option<Problem<SafetyRule>> {
     let peers: Vec<_> = run.hosts.iter().map(|host| voter_address(run, host)).collect();
     let restarts_voter = indices.iter().any(|index| matches!(peers.get(*index), Some(Some(_))));
     if !restarts_voter || peers.iter().flatten().count() < 2 || run.context.options.past_fence {
@@ -183,7 +184,7 @@ pub(super) async fn check_peer_ports(
     let message =
         format!("restarting {names} needs new connections between the servers, but {blocked}");
     let hint = "open the port between all servers; `k3sup-rs doctor` checks it";
-    Some(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint(hint))
+    Some(SafetyRule::QuorumRisk.violated(message).advise(hint))
 }
 
 /// Names the hosts whose probe did not reach `target` at `peer`, if there are any.

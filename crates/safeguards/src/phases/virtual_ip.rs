@@ -4,7 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::checks::{self, Finding, virtual_ip};
+use k3sup_rs_cluster::checks::{self, virtual_ip};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{
     CommandSpec, MeasureRequest, Nic, ProbeEndpoint, Read, ReadResult,
@@ -13,6 +13,7 @@ use k3sup_rs_cluster::virtual_ip::{
     CONFIG_FILE, SERVICE, SYSTEM_CONFIG_FILE, VirtualIp, VirtualIpHost, parse_address,
 };
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::settings::{configured_address, eval_host_var, server_port};
 use serde_json::json;
 
@@ -118,8 +119,8 @@ pub(super) async fn check_virtual_ip(run: &mut Run<'_>) -> Result<(), Failure> {
         for vars in run.cluster.extra_host_vars.values_mut() {
             vars.remove("k3sup_vip");
         }
-    } else if findings.iter().any(|finding| finding.stops(force)) {
-        return Err(checks::refusal(&findings.iter().collect::<Vec<_>>()));
+    } else {
+        checks::refuse_start(findings.iter().cloned(), force)?;
     }
     for finding in &findings {
         run.context.warn(finding.line());
@@ -128,7 +129,7 @@ pub(super) async fn check_virtual_ip(run: &mut Run<'_>) -> Result<(), Failure> {
 }
 
 /// Returns the findings of `preflight` or, if the cluster `should_run`, of `doctor`.
-pub(crate) async fn virtual_ip_findings(run: &mut Run<'_>, should_run: bool) -> Vec<Finding> {
+pub(crate) async fn virtual_ip_findings(run: &mut Run<'_>, should_run: bool) -> Vec<Problem> {
     let Some(vip) = virtual_ip(run) else { return Vec::new() };
     let mut findings = virtual_ip::check_settings(&vip);
     let faults = virtual_ip::check_operation(&vip);
@@ -141,7 +142,7 @@ pub(crate) async fn virtual_ip_findings(run: &mut Run<'_>, should_run: bool) -> 
 /// Looks for another machine with the address, if that is new or `is_held` by a server. A
 /// connection attempt makes the kernel send an ARP or NDP request, which even a machine with a
 /// firewall answers.
-async fn probe_virtual_ip(run: &mut Run<'_>, is_held: bool) -> Option<Finding> {
+async fn probe_virtual_ip(run: &mut Run<'_>, is_held: bool) -> Option<Problem> {
     // The interfaces of an unreachable server are unknown.
     let knows_all = |vip: &VirtualIp<'_>| vip.servers.iter().all(|it| it.facts.is_some());
     let vip = virtual_ip(run).filter(|vip| vip.is_new() || (is_held && knows_all(vip)))?;

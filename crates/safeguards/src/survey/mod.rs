@@ -24,6 +24,7 @@ use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, Read, ReadResult
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_core::pki::token::Token;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::settings::eval_host_var;
 
 use self::network::survey_network;
@@ -133,7 +134,7 @@ pub(super) async fn survey(run: &mut Run<'_>, depths: &[SurveyDepth]) -> Cluster
     }
     ClusterFacts {
         distribution: run.fleet.distribution,
-        inventory: String::new(),
+
         hosts: observed,
         ca_hash: Token::parse(run.fleet.token.expose()).ok().and_then(|token| token.ca_hash),
         safety: Vec::new(),
@@ -202,13 +203,13 @@ pub(super) fn differences(run: &mut Run<'_>) -> Vec<String> {
 
 /// Returns the findings of the bootstrap-or-join decision. The finding that an unreachable host
 /// may have data is omitted, because the host is already reported as unreachable.
-pub(super) fn safety_findings(run: &mut Run<'_>) -> Vec<k3sup_rs_cluster::safety::SafetyFinding> {
+pub(super) fn safety_findings(run: &mut Run<'_>) -> Vec<Problem<SafetyRule>> {
     let mut findings = match run.cluster.plan_bootstrap(&run.hosts) {
         Err(findings) => findings,
         Ok(()) => run.cluster.plan.as_ref().map_or_default(|plan| plan.warnings.clone()),
     };
     if run.hosts.iter().any(|host| host.is_out) {
-        findings.retain(|finding| finding.rule != SafetyRule::MayHaveData);
+        findings.retain(|finding| finding.check != SafetyRule::MayHaveData);
     }
     findings
 }

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::checks::{Check, Finding, Severity};
 use k3sup_rs_cluster::decisions::credentials::agents_share_token;
 use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::k3s::token::short_hash;
@@ -21,6 +20,7 @@ use k3sup_rs_cluster::view::DiskView;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
+use k3sup_rs_core::problem::{Check, Problem, Severity};
 use k3sup_rs_core::secret::Secret;
 use serde_json::json;
 use survey::{ServerReply, ServerTokens, differs, tokens_of};
@@ -175,18 +175,10 @@ fn refuse_to_replace_a_lost_cluster(run: &Run<'_>) -> Result<(), Failure> {
 }
 
 /// Returns the problems with the job's token and the servers' token files.
-pub(crate) async fn token_findings(run: &mut Run<'_>, purpose: SurveyPurpose) -> Vec<Finding> {
+pub(crate) async fn token_findings(run: &mut Run<'_>, purpose: SurveyPurpose) -> Vec<Problem> {
     let survey = survey_tokens(run, &[]).await;
-    let finding = |severity, message: String, remedy: Remedy| Finding {
-        check: Check::Data,
-        host: None,
-        severity,
-        value: "wrong token".to_owned(),
-        message,
-        why: Check::Data.why(),
-        action: Some(remedy.into()),
-        forceable: false,
-        fixable: false,
+    let finding = |severity, message: String, remedy: Remedy| {
+        Problem::failure(Check::Data, "wrong token", message).rated(severity).advise(remedy)
     };
     let mut findings = Vec::new();
     for token in &survey.on_servers {
@@ -206,15 +198,12 @@ pub(crate) async fn token_findings(run: &mut Run<'_>, purpose: SurveyPurpose) ->
             findings.push(match purpose {
                 // `up` repairs the file, so it is no obstacle.
                 SurveyPurpose::Preflight => finding(Severity::Warning, message, Remedy::up()),
-                SurveyPurpose::Doctor => {
-                    Finding { host: Some(name), ..finding(Severity::Bad, message, Remedy::up()) }
-                }
+                SurveyPurpose::Doctor => finding(Severity::Bad, message, Remedy::up()).on(&name),
             });
         } else if purpose == SurveyPurpose::Doctor && lacks_separate_agent_token(run, host) {
             // Only a warning, because the inventory may be ahead of the cluster.
             let message = format!("the token on {name} is not the inventory's `agent_token`");
-            let warning = finding(Severity::Warning, message, Remedy::up());
-            findings.push(Finding { host: Some(name), ..warning });
+            findings.push(finding(Severity::Warning, message, Remedy::up()).on(&name));
         } else if purpose == SurveyPurpose::Doctor && has_server_token(run, host, &survey) {
             let separate = if run.cluster.has_underived_agent_token {
                 Remedy::manual("set `agent_token` in the inventory to a new secret")
@@ -224,9 +213,9 @@ pub(crate) async fn token_findings(run: &mut Run<'_>, purpose: SurveyPurpose) ->
             let remedy = separate.then(Remedy::up()).then(Remedy::run("token rotate"));
             let message =
                 format!("{name} has the servers' token, with which it could join as a server");
-            let (value, warning) =
-                ("servers' token".to_owned(), finding(Severity::Warning, message, remedy));
-            findings.push(Finding { host: Some(name), value, ..warning });
+            findings.push(
+                finding(Severity::Warning, message, remedy).with_value("servers' token").on(&name),
+            );
         }
     }
     findings

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::checks::Severity;
 use k3sup_rs_cluster::health::{ClusterHealth, HealthScope};
 use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiError, Change, FileContent, PodProbe};
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Severity;
 use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::planner::{self, Harm, Lapses, Policy, RECOVERY_TIME, Step, Verification};

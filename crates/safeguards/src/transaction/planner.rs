@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::{Aspect, Assessment, ClusterHealth, WorkloadCause, WorkloadState};
+use k3sup_rs_cluster::health::{Aspect, ClusterHealth, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::PodProbe;
 use k3sup_rs_cluster::rolling::gates;
+use k3sup_rs_core::problem::Problem;
 
 use super::record::{Record, component_warnings};
 
@@ -55,9 +56,9 @@ impl Policy {
     pub(super) fn harms(self, record: &Record, now: &ClusterHealth) -> Vec<Harm> {
         let mut harms = Vec::new();
         let faults = gates::regressions(&record.health(), now, &[&record.host]);
-        let is_back = faults.iter().all(|it| it.aspect > Aspect::Kubelet || is_cut_off(record, it));
+        let is_back = faults.iter().all(|it| it.check > Aspect::Kubelet || is_cut_off(record, it));
         for fault in faults {
-            let early_end = match fault.aspect {
+            let early_end = match fault.check {
                 _ if is_cut_off(record, fault) => Some(SILENCE_TIME),
                 _ if self.has_new_release => None,
                 Aspect::Node if is_about_to_lose_pods(now, &record.node) => Some(SILENCE_TIME),
@@ -135,8 +136,8 @@ impl Policy {
 }
 
 /// Returns whether `fault` is the loss of another node than that of `record`.
-fn is_cut_off(record: &Record, fault: &Assessment) -> bool {
-    fault.aspect == Aspect::Node && fault.host.as_ref() != Some(&record.host)
+fn is_cut_off(record: &Record, fault: &Problem<Aspect>) -> bool {
+    fault.check == Aspect::Node && fault.host() != Some(&record.host)
 }
 
 /// Returns whether a faulty `node` is still Ready, so that its kubelet is silent or evicts pods.
@@ -214,7 +215,7 @@ pub(super) fn ended_pods(record: &Record, now: &ClusterHealth) -> Vec<Harm> {
 }
 
 /// Returns whether `fault` quotes the problem of a Node. Otherwise its kubelet is only late.
-pub(super) fn is_lapse(now: &ClusterHealth, fault: &Assessment) -> bool {
+pub(super) fn is_lapse(now: &ClusterHealth, fault: &Problem<Aspect>) -> bool {
     let mut problems = now.nodes.iter().flatten().filter_map(|it| it.problem.as_deref());
     problems.any(|problem| fault.message.ends_with(&format!(": {problem}")))
 }
@@ -223,7 +224,7 @@ pub(super) fn is_lapse(now: &ClusterHealth, fault: &Assessment) -> bool {
 pub(super) fn lapsed_hosts(record: &Record, now: &ClusterHealth) -> BTreeSet<String> {
     let faults = gates::regressions(&record.health(), now, &[&record.host]);
     let lapses = faults.into_iter().filter(|it| is_lapse(now, it) && is_cut_off(record, it));
-    lapses.filter_map(|it| it.host.clone()).collect()
+    lapses.filter_map(|it| it.host().map(str::to_owned)).collect()
 }
 
 /// Notices the nodes that keep becoming not Ready, although no lapse lasts long. Times are measured from

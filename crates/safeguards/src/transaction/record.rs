@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_cluster::checks::Severity;
-use k3sup_rs_cluster::health::{Aspect, Assessment, ClusterHealth, WorkloadState, lacks_kubelet};
+use k3sup_rs_cluster::health::{Aspect, ClusterHealth, WorkloadState, lacks_kubelet};
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{ApiBody, NodeMetadata, Read};
+use k3sup_rs_core::problem::{Problem, Severity, Subject};
 use serde::{Deserialize, Serialize};
 
 use super::ports::Ports;
@@ -66,9 +66,9 @@ pub(super) fn read(layout: &Layout) -> Read {
 }
 
 pub(super) fn component_warnings(health: &ClusterHealth, host: &str) -> Vec<String> {
-    let on_host = health.assessments.iter().filter(|it| it.host.as_deref() == Some(host));
+    let on_host = health.assessments.iter().filter(|it| it.host() == Some(host));
     on_host
-        .filter(|it| (it.aspect, it.severity) == (Aspect::Components, Severity::Warning))
+        .filter(|it| (it.check, it.severity) == (Aspect::Components, Severity::Warning))
         .map(|it| it.message.clone())
         .collect()
 }
@@ -77,9 +77,9 @@ impl Record {
     pub(super) fn new(host: &str, node: &str, health: &ClusterHealth) -> Self {
         let aspects = |severity: Severity| {
             let all = health.assessments.iter().filter(|it| it.severity == severity);
-            all.map(|it| (it.host.clone(), it.aspect)).collect()
+            all.map(|it| (it.host().map(str::to_owned), it.check)).collect()
         };
-        let is_unsure = |it: &Assessment| match it.aspect {
+        let is_unsure = |it: &Problem<Aspect>| match it.check {
             Aspect::Extensions => it.severity != Severity::Bad,
             aspect => aspect < Aspect::Extensions && it.severity == Severity::Bad,
         };
@@ -149,8 +149,8 @@ impl Record {
             (&self.unknown, Severity::Unknown),
         ] {
             for (host, aspect) in aspects {
-                let mut assessment = Assessment::new(*aspect, severity, "");
-                assessment.host.clone_from(host);
+                let mut assessment = Problem::of(*aspect, severity, "");
+                assessment.subject = host.clone().map_or(Subject::Cluster, Subject::Host);
                 health.assessments.push(assessment);
             }
         }

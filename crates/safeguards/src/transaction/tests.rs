@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::checks::Severity;
-use k3sup_rs_cluster::health::{Aspect, Assessment, NodeState, WorkloadState};
+use k3sup_rs_cluster::health::{Aspect, NodeState, WorkloadState};
+use k3sup_rs_core::problem::{Problem, Severity};
 use serde_json::{Value as Json, json};
 
 use super::comparison::Losses;
@@ -87,7 +87,7 @@ fn a_node_without_a_kubelet_has_no_pods_that_a_restart_could_end() {
         ("a", Aspect::Node, false, true),
     ] {
         let mut before = health(&json!({ "addresses": { "1": ["a", "::1"] } }));
-        before.assessments.push(Assessment::new(aspect, Severity::Bad, "").on(host));
+        before.assessments.push(Problem::of(aspect, Severity::Bad, "").on(host));
         let mut record = Record::new("a", "a", &before);
         record.starts_pods = starts_pods;
         let harm = planner::restarted_pods(&record, &now);
@@ -120,7 +120,7 @@ fn a_pod_that_ran_on_the_node_and_was_rejected_is_harm_at_once() {
 #[test]
 fn a_node_that_is_about_to_lose_its_pods_is_rolled_back_early() {
     let mut before = health(&json!({}));
-    before.assessments.push(Assessment::new(Aspect::Node, Severity::Good, "").on("a"));
+    before.assessments.push(Problem::of(Aspect::Node, Severity::Good, "").on("a"));
     let record = Record::new("a", "a", &before);
     for (fields, seconds) in [
         (json!({ "problem": null, "pressures": ["DiskPressure"] }), 20),
@@ -131,7 +131,7 @@ fn a_node_that_is_about_to_lose_its_pods_is_rolled_back_early() {
         node.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         let mut now = health(&json!({}));
         now.nodes = Some(vec![serde_json::from_value::<NodeState>(node).unwrap()]);
-        now.assessments.push(Assessment::new(Aspect::Node, Severity::Bad, "").on("a"));
+        now.assessments.push(Problem::of(Aspect::Node, Severity::Bad, "").on("a"));
         let patience = POLICY.harms(&record, &now)[0].patience;
         assert_eq!(patience, Duration::from_secs(seconds), "{fields}");
     }
@@ -143,7 +143,7 @@ fn a_late_kubelet_has_not_lapsed_although_another_node_is_down() {
     down["problem"] = json!("off");
     now.nodes = Some(vec![serde_json::from_value(down).unwrap()]);
     for (message, expected) in [("its kubelet is late", false), ("it is not Ready: off", true)] {
-        let fault = Assessment::new(Aspect::Node, Severity::Bad, message);
+        let fault = Problem::of(Aspect::Node, Severity::Bad, message);
         assert_eq!(planner::is_lapse(&now, &fault), expected, "{message}");
     }
 }
@@ -204,7 +204,7 @@ fn a_late_eviction_is_noticed_and_a_slow_start_is_awaited() {
     let reboot = Policy { is_reversible: false, ..POLICY };
     assert_eq!(outcome(reboot, lost("cluster", 0..200)), (208, Step::Accept));
     let mut without_dns = health(&json!({}));
-    without_dns.assessments.push(Assessment::new(Aspect::Dns, Severity::Bad, "").on("a"));
+    without_dns.assessments.push(Problem::of(Aspect::Dns, Severity::Bad, "").on("a"));
     assert_eq!(outcome(POLICY, |_| without_dns.clone()), (60, Step::Reject));
     let upgrade = Policy { has_new_release: true, ..POLICY };
     assert_eq!(outcome(upgrade, |_| without_dns.clone()), (300, Step::Reject));

@@ -1,9 +1,10 @@
 use super::*;
+use crate::checks::Finding;
 use crate::checks::{
-    BalancerInspection, FileFault, FileKind, ProbeObservation, SpaceObservation, preflight_with,
+    BalancerInspection, FileFault, FileKind, ProbeObservation, SpaceObservation, preflight,
 };
 use crate::fence::Fence;
-use crate::health::{Aspect, Assessment};
+use crate::health::Aspect;
 use crate::layout::Role;
 use crate::protocol::{Cgroups, Facts, ProbeOutcome, ServiceFacts};
 use crate::view::{ClusterView, DiskView, MemberView, NodeView};
@@ -56,7 +57,7 @@ impl Cluster {
             HostInspection { has_store: true, has_kubelet: true, ..HostInspection::default() };
         let hosts = SERVERS.map(host).to_vec();
         Self {
-            facts: ClusterFacts { hosts, inventory: "i.yml".to_owned(), ..ClusterFacts::default() },
+            facts: ClusterFacts { hosts, ..ClusterFacts::default() },
             inspections: SERVERS.map(|name| (name.to_owned(), inspection.clone())).into(),
         }
     }
@@ -103,7 +104,7 @@ impl Cluster {
         })
     }
 
-    fn problems(&self) -> Vec<Finding> {
+    fn problems(&self) -> Vec<Problem> {
         let mut findings =
             diagnose(&self.facts, &self.inspections, Vec::new(), &ClusterHealth::default());
         findings.retain(|finding| finding.severity >= Severity::Warning);
@@ -119,7 +120,8 @@ fn assert_diagnosis(line: &str, command: &str, inject: fn(&mut Cluster)) {
     let problems = cluster.problems();
     assert!(problems[0].line().starts_with(line), "{problems:#?}");
     for finding in problems.iter().filter(|it| it.severity == problems[0].severity) {
-        let mut parts = finding.action.as_ref().unwrap().split('`');
+        let action = Finding::new(finding.clone(), "i.yml").action.unwrap();
+        let mut parts = action.split('`');
         let first = parts.find(|part| part.starts_with("k3sup-rs "));
         assert_eq!(first, Some(format!("k3sup-rs {command} -i i.yml").as_str()), "{finding:#?}");
     }
@@ -130,7 +132,7 @@ fn a_node_of_k3s_that_has_lost_its_password_keeps_its_pods() {
     let mut cluster = Cluster::new();
     cluster.facts.distribution = crate::layout::Distribution::K3s;
     cluster.crash(2, "error: Node password rejected, duplicate hostname");
-    let action = cluster.problems().remove(0).action.unwrap();
+    let action = cluster.problems().remove(0).remedy.to_string();
     assert!(
         action.contains("delete secret s3.node-password.k3s") && !action.contains("replace"),
         "{action}"
@@ -214,7 +216,7 @@ fn a_node_that_waits_for_a_disk_is_neither_replaced_nor_restored() {
         let problems = cluster.problems();
         assert!(problems[0].message.starts_with("its node waits for /mnt/disk"), "{problems:#?}");
         for finding in problems.iter().filter(|it| it.severity == Severity::Bad) {
-            let action = finding.action.as_ref().unwrap();
+            let action = finding.remedy.to_string();
             assert!(action.starts_with("attach the disk or share of /mnt/disk"), "{finding:#?}");
             assert!(
                 !["replace", "restore", "recover"].iter().any(|it| action.contains(it)),
@@ -283,7 +285,7 @@ fn a_missing_memory_cgroup_is_bad_but_refuses_only_new_nodes() {
     let first = cluster.problems().remove(0);
     assert_eq!((first.check, first.severity), (Check::ControlGroups, Severity::Bad));
     let is_refused = |it: &Cluster| {
-        preflight_with(&it.facts, &it.inspections).iter().any(|finding| finding.stops(false))
+        preflight(&it.facts, &it.inspections).iter().any(|finding| finding.stops(false))
     };
     assert!(!is_refused(&cluster));
     cluster.inspections.get_mut("s3").unwrap().kubelet.get_or_insert_default().installed = None;
@@ -319,7 +321,7 @@ fn servers_that_a_recovery_has_left_out_must_stay_off() {
     cluster.facts.hosts[2].disk.as_mut().unwrap().restore_id = Some("1-a".to_owned());
     let advice = |cluster: &Cluster| {
         let reach = cluster.problems().into_iter().find(|it| it.check == Check::Reach);
-        reach.unwrap().action.unwrap()
+        reach.unwrap().remedy.to_string()
     };
     assert!(!advice(&cluster).contains("switched off"), "they are still members");
 
@@ -355,10 +357,10 @@ fn a_lost_address_is_not_blamed_on_a_firewall() {
 fn a_blocked_port_does_not_explain_the_pod_network() {
     let mut cluster = Cluster::new();
     cluster.block(|_, to| to == "s3");
-    let symptom = Assessment::new(Aspect::PodNetwork, Severity::Bad, "").on("s3");
+    let symptom = Problem::of(Aspect::PodNetwork, Severity::Bad, "").on("s3");
     let health = ClusterHealth { assessments: vec![symptom], ..ClusterHealth::default() };
     let findings = diagnose(&cluster.facts, &cluster.inspections, Vec::new(), &health);
-    assert_eq!(findings[1], health.findings(&cluster.facts)[0]);
+    assert_eq!(findings[1], health.problems()[0]);
 }
 
 #[test]
@@ -373,7 +375,7 @@ fn k3s_servers_without_a_leader_follow_the_server_that_is_down() {
     assert!(problems[0].line().starts_with("s3: its node is frozen"), "{problems:#?}");
     for waiting in &problems[1..3] {
         assert!(waiting.message.ends_with("it has no leader without s3"), "{waiting:?}");
-        assert_eq!(waiting.action, problems[0].action);
+        assert_eq!(waiting.remedy, problems[0].remedy);
     }
 }
 
@@ -382,11 +384,13 @@ fn advice_comes_in_an_order_in_which_it_can_succeed() {
     let mut cluster = Cluster::new();
     cluster.crash(1, DAMAGED_LOG);
     cluster.s3().credentials = Some(vec![("server/tls/client-admin.key".to_owned(), false)]);
-    let token = Finding::failure(Check::Data, "", "").with_action(Remedy::up());
+    let token = Problem::failure(Check::Data, "", "").advise(Remedy::up());
     let findings =
         diagnose(&cluster.facts, &cluster.inspections, vec![token], &ClusterHealth::default());
-    for (finding, command) in findings.iter().zip(["replace s2", "up -i", "restart --limit s3"]) {
-        assert!(finding.action.as_ref().unwrap().contains(command), "{findings:#?}");
+    for (finding, command) in
+        findings.iter().zip(["replace s2", "k3sup-rs up", "restart --limit s3"])
+    {
+        assert!(finding.remedy.to_string().contains(command), "{findings:#?}");
     }
 }
 
@@ -434,6 +438,9 @@ fn a_missing_interface_of_the_pod_network_is_reported() {
     cluster.s3().missing_interface = Some(("eth9".to_owned(), vec!["eth0".to_owned()]));
     let problems = cluster.problems();
     assert!(problems[0].line().starts_with("s3: it has no interface eth9"), "{problems:#?}");
-    assert!(problems[0].why.contains("through this interface"), "{problems:#?}");
-    assert!(problems[0].action.as_ref().unwrap().contains("(eth0)"), "{problems:#?}");
+    assert!(
+        problems[0].impact.as_ref().unwrap().contains("through this interface"),
+        "{problems:#?}"
+    );
+    assert!(problems[0].remedy.to_string().contains("(eth0)"), "{problems:#?}");
 }

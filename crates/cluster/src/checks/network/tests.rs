@@ -1,5 +1,6 @@
+use k3sup_rs_core::problem::Severity;
+
 use super::*;
-use crate::checks::Severity;
 
 fn probe(to: &str, port: u16, udp: bool, reached: ProbeOutcome) -> ProbeObservation {
     ProbeObservation { to: to.to_owned(), address: "10.0.0.9".to_owned(), port, udp, reached }
@@ -81,7 +82,7 @@ fn failed_probes_name_the_hosts_and_ports() {
     );
     assert_eq!(findings[0].value, "1/5");
     assert!(findings[0].stops(false) && !findings[0].stops(true));
-    assert!(findings[0].action.as_ref().unwrap().contains("open 2379, 2380 for 10.0.0.1"));
+    assert!(findings[0].remedy.to_string().contains("open 2379, 2380 for 10.0.0.1"));
 }
 
 #[test]
@@ -114,7 +115,7 @@ fn slowest_peer_is_chosen_by_its_best_round_trip() {
     let found = check(&host).pop().unwrap();
     assert_eq!(found.severity, Severity::Warning);
     assert_eq!(found.message, "a round trip to s3 takes 51.0 ms; it should be under 50.0 ms");
-    assert!(found.action.unwrap().contains("heartbeat-interval=500, election-timeout=5000"));
+    assert!(found.remedy.to_string().contains("heartbeat-interval=500, election-timeout=5000"));
     let mut agent = host.clone();
     agent.role = Some(Role::Agent);
     assert_eq!(check(&agent).len(), 1, "round trips matter only between servers");

@@ -34,17 +34,12 @@ fn server(name: &str) -> HostObservation {
 fn cluster_facts(view: Option<ClusterView>) -> ClusterFacts {
     let mut hosts = ["s1", "s2", "s3"].map(server).to_vec();
     hosts[0].view = view;
-    ClusterFacts {
-        hosts,
-        now_unix_s: NOW,
-        inventory: "inv.yaml".to_owned(),
-        ..ClusterFacts::default()
-    }
+    ClusterFacts { hosts, now_unix_s: NOW, ..ClusterFacts::default() }
 }
 
-fn found(cluster_facts: &ClusterFacts, check: Check) -> Vec<Finding> {
+fn found(cluster_facts: &ClusterFacts, check: Check) -> Vec<Problem> {
     let all = super::check(cluster_facts, &Symptoms(&[])).into_iter();
-    all.filter(|found| found.check == check).map(|it| it.finish(cluster_facts)).collect()
+    all.filter(|found| found.check == check).collect()
 }
 
 #[test]
@@ -85,9 +80,9 @@ fn down_member_is_reported_with_its_cause() {
     let mut cluster_facts = cluster_facts(Some(view(members.clone())));
     let message = |cluster_facts: &ClusterFacts| {
         let found = found(cluster_facts, Check::Members).into_iter();
-        let down: Vec<Finding> = found.filter(|found| found.value == "down").collect();
+        let down: Vec<Problem> = found.filter(|found| found.value == "down").collect();
         assert_eq!(down.len(), 1);
-        (down[0].host.clone(), down[0].message.clone())
+        (down[0].host().map(str::to_owned), down[0].message.clone())
     };
     cluster_facts.hosts[1].lost = Some("no route to host".to_owned());
     assert_eq!(
@@ -102,7 +97,7 @@ fn down_member_is_reported_with_its_cause() {
     assert!(
         found(&cluster_facts, Check::Members)
             .iter()
-            .any(|found| found.action.as_ref().is_some_and(|it| it.ends_with("give a password")))
+            .any(|found| found.remedy.to_string().ends_with("give a password"))
     );
     cluster_facts.hosts[1].lost = None;
     cluster_facts.hosts[1].service =
@@ -156,8 +151,8 @@ fn lag_is_judged_by_etcds_limits_with_its_cause() {
         let found = found(&cluster_facts(Some(view(vec![behind]))), Check::Lag).remove(0);
         assert_eq!(found.severity, expected, "{lag}");
     }
-    let slow = Finding::warning(Check::DiskSpeed, "", "its disk is slow").for_host("s2");
-    let found = check_lag("s2", 2_000, &Symptoms(&[slow.into()]));
+    let slow = Problem::warning(Check::DiskSpeed, "", "its disk is slow").on("s2");
+    let found = check_lag("s2", 2_000, &Symptoms(&[slow]));
     assert_eq!(found.message, "its member is 2000 entries behind; likely because its disk is slow");
 }
 
@@ -175,7 +170,7 @@ fn alarms_are_reported_once_with_an_action() {
         alarms[0].message,
         "the alarm NOSPACE on member 1f is active: the store uses 1 MiB of 1 MiB"
     );
-    assert!(alarms[0].action.as_ref().unwrap().contains("k3sup-rs defrag"));
+    assert!(alarms[0].remedy.to_string().contains("k3sup-rs defrag"));
     let quiet = ClusterFacts {
         hosts: vec![HostObservation { view: Some(view(vec![])), ..server("s1") }],
         ..cluster_facts

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use k3sup_rs_cluster::checks::{Check, Finding, Severity};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::{Check, Problem, Severity, Subject};
 
 /// The situation that a [`Discrepancy`] names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -233,21 +233,15 @@ impl Discrepancy {
     }
 
     /// Returns the discrepancy as a finding of `doctor`.
-    pub(crate) fn finding(&self) -> Finding {
+    pub(crate) fn finding(&self) -> Problem {
         let (check, severity, value) = match self.kind {
             kind if kind.is_conflict() => (Check::Identity, Severity::Bad, "conflict"),
             _ => (Check::Members, Severity::Warning, "unknown-member"),
         };
-        Finding {
-            check,
-            host: self.host.clone(),
-            severity,
-            value: value.to_owned(),
-            message: self.message.clone(),
-            why: "every command acts on the hosts as the inventory describes them",
-            action: Some(self.procedure.to_string()),
-            forceable: false,
-            fixable: false,
-        }
+        let mut problem = Problem::failure(check, value, &self.message).rated(severity);
+        problem.subject = self.host.clone().map_or(Subject::Cluster, Subject::Host);
+        problem
+            .advise(self.procedure.clone())
+            .with_impact("every command acts on the hosts as the inventory describes them")
     }
 }

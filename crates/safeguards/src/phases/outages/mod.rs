@@ -15,7 +15,6 @@ use k3sup_rs_cluster::addresses::ObstacleKind;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{ProbeOutcome, Read, ReadResult, ServiceFacts};
 use k3sup_rs_cluster::view::Datastore;
-use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 
 use self::decision::{Cause, Node, run_up};
@@ -243,16 +242,16 @@ fn address_fault(run: &Run<'_>, host: &HostRun) -> Option<Cause> {
     let is_built_in = run.cluster.locations.get(name)?.k3s.is_none();
     // Other agents, and K3s servers without etcd, start at any address.
     let is_bound = is_built_in && (host.is_server() || !host.lab_root().is_empty());
-    let obstacle = plan.obstacles.iter().filter(|it| it.host == name).find(|it| {
-        it.kind == ObstacleKind::NeedsReset || (is_bound && it.kind == ObstacleKind::MissingAddress)
+    let obstacle = plan.obstacles.iter().filter(|it| it.host() == Some(name)).find(|it| {
+        it.check == ObstacleKind::NeedsReset
+            || (is_bound && it.check == ObstacleKind::MissingAddress)
     });
     let change = plan.change_of(name);
     if change.is_some_and(|change| !change.is_lost) {
         return None;
     }
     if let Some(it) = obstacle {
-        let remedy = Remedy::from_hint(&it.hint);
-        return Some(Cause::Address { message: it.message.clone(), remedy });
+        return Some(Cause::Address { message: it.message.clone(), remedy: it.remedy.clone() });
     }
     let change = change?;
     // An interrupted `up` may have written the new address already.
