@@ -13,10 +13,15 @@ use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
 
 /// The interval at which objects are polled.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const POLL_INTERVAL: Duration = patience(Duration::from_millis(500));
 
 /// The time that the API server or its controllers get to fail over.
-pub(crate) const FAILOVER_TIME: Duration = Duration::from_millis(API_WAIT_MS);
+pub(crate) const FAILOVER_TIME: Duration = patience(Duration::from_millis(API_WAIT_MS));
+
+/// Returns `time`, except in this crate's tests, whose API never changes by itself.
+pub(crate) const fn patience(time: Duration) -> Duration {
+    if cfg!(test) { Duration::ZERO } else { time }
+}
 
 /// The number of objects per page of a list.
 const PAGE_SIZE: usize = 200;
@@ -111,6 +116,17 @@ impl Client {
         }
     }
 
+    /// Like [`Self::list`], but an API that is switched off has no objects.
+    pub(crate) async fn list_if_served<T: DeserializeOwned>(
+        &self,
+        path: &str,
+    ) -> Result<Vec<T>, ApiError> {
+        match self.list(path).await {
+            Err(error) if error.is("NotFound") => Ok(Vec::new()),
+            other => other,
+        }
+    }
+
     /// Sends `object` with `verb`, and returns the response.
     pub async fn write(&self, verb: ApiVerb, path: &str, object: &Json) -> Result<Json, ApiError> {
         let body = Some(ApiBody(object.to_string()));
@@ -177,6 +193,24 @@ pub(crate) fn json_as_yaml(json: &str) -> String {
 pub(crate) fn is_transient(error: &ApiError) -> bool {
     let reasons = ["Conflict", "InternalError", "ServerTimeout", "ServiceUnavailable", "Timeout"];
     error.reason.as_deref().is_none_or(|reason| reasons.contains(&reason))
+}
+
+/// Returns whether the API server has failed, as opposed to judging the request. A webhook that is down is a verdict.
+pub(crate) fn is_outage(error: &ApiError) -> bool {
+    error.reason.is_none() || (is_transient(error) && !error.message.contains("webhook"))
+}
+
+/// Returns `None` if the cluster does not admit a probe. A policy may forbid that, but not the user's pods.
+pub(crate) fn unless_denied<T>(result: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
+    match result {
+        Err(error) if !is_outage(&error) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Takes the result of a read that only adds detail to a failure. No decision may depend on it.
+pub(crate) fn optional_detail<T: Default, E>(result: Result<T, E>) -> T {
+    result.unwrap_or_default()
 }
 
 /// Repeats an idempotent `attempt` while it fails with a transient error, as it does during the

@@ -75,9 +75,8 @@ pub(crate) async fn delete_leftovers(client: &Client) -> Result<(), ApiError> {
         let id = metadata.labels.remove(LABEL).unwrap_or_default();
         Probe { client, name: metadata.name, id }.delete().await?;
     }
-    for Pod { metadata, .. } in pods.iter().filter(|it| is_test_pod(it)) {
-        let (namespace, name) = (&metadata.namespace, &metadata.name);
-        client.delete(&format!("/api/v1/namespaces/{namespace}/pods/{name}")).await?;
+    for pod in pods.iter().filter(|pod| is_test_pod(pod)) {
+        client.delete(&pod.path()).await?;
     }
     Ok(())
 }
@@ -115,7 +114,8 @@ impl Probe<'_> {
             let path = format!("{}/{}", collection(kind), self.name);
             let controller: Controller = self.client.get(&path).await?;
             if let Some(reason) = controller.replica_failure() {
-                return Err(ApiError::other(format!("a test pod is rejected: {reason}")));
+                let message = format!("a test pod is rejected: {reason}");
+                return Err(ApiError { reason: Some("Forbidden".to_owned()), message });
             }
             if !controller.is_observed() {
                 return Ok(Some(format!("no controller acts on a test {kind}")));

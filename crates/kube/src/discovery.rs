@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::object_ref::ObjectRef;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
+use crate::json::{items, text};
 use crate::{Client, escape};
 
-/// The identity of an object.
+/// The address of an object: its [`ObjectRef`] as a manifest gives it, and the version of its API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ObjectName {
@@ -25,8 +27,7 @@ pub struct ObjectName {
 impl ObjectName {
     /// Reads the identity of `object`. Missing parts are empty.
     pub fn of(object: &Json) -> Self {
-        let text =
-            |path: &str| object.pointer(path).and_then(Json::as_str).unwrap_or_default().to_owned();
+        let text = |pointer| text(object, pointer).to_owned();
         Self {
             api_version: text("/apiVersion"),
             kind: text("/kind"),
@@ -48,9 +49,9 @@ impl ObjectName {
                 == (other.group(), &other.kind, other.effective_namespace())
     }
 
-    /// Returns `Kind namespace/name`, for an object that has a namespace.
-    pub(crate) fn qualified(&self) -> String {
-        format!("{} {}/{}", self.kind, self.effective_namespace(), self.name)
+    /// Returns the identity of an object that has a namespace.
+    pub(crate) fn qualified(&self) -> ObjectRef {
+        ObjectRef::new(&self.kind, self.effective_namespace(), &self.name)
     }
 
     pub(crate) fn effective_namespace(&self) -> &str {
@@ -60,10 +61,7 @@ impl ObjectName {
 
 impl std::fmt::Display for ObjectName {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.namespace.as_str() {
-            "" => write!(f, "{} {}", self.kind, self.name),
-            namespace => write!(f, "{} {namespace}/{}", self.kind, self.name),
-        }
+        ObjectRef::new(&self.kind, &self.namespace, &self.name).fmt(f)
     }
 }
 
@@ -96,6 +94,11 @@ pub(crate) fn collection_path(api_version: &str, kind: &str, namespace: &str) ->
 /// Returns the path of one object of such a kind.
 pub(crate) fn object_path(api_version: &str, kind: &str, namespace: &str, name: &str) -> String {
     format!("{}/{}", collection_path(api_version, kind, namespace), escape(name))
+}
+
+/// Returns the path of the pods in `namespace`.
+pub(crate) fn pods_path(namespace: &str) -> String {
+    collection_path("v1", "Pod", namespace)
 }
 
 /// Returns the path below which `api_version` is served.
@@ -164,9 +167,9 @@ impl<'a> Discovery<'a> {
     /// Returns the preferred version of each API group.
     pub async fn preferred_versions(&self) -> Result<Vec<String>, ApiError> {
         let list: Json = self.client.get("/apis").await?;
-        let groups = list.get("groups").and_then(Json::as_array).into_iter().flatten();
-        let versions =
-            groups.filter_map(|group| group.pointer("/preferredVersion/groupVersion")?.as_str());
+        let versions = items(&list, "/groups")
+            .iter()
+            .filter_map(|group| group.pointer("/preferredVersion/groupVersion")?.as_str());
         Ok(std::iter::once("v1").chain(versions).map(str::to_owned).collect())
     }
 }

@@ -2,23 +2,24 @@
 //! `ConfigMap`. K3s calls that `coredns-custom`.
 //!
 //! A running `CoreDNS` keeps its configuration if it cannot load a new one, so a mistake shows only in its next pod. The
-//! probe is a copy of that pod without its labels, so it gets no queries. A probe that cannot run shows no problem.
+//! probe is a copy of that pod without its labels, so it gets no queries. A probe that is not admitted shows no problem.
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::DrainObstacle;
+use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::problem::Problem;
 use serde_json::{Map, Value as Json, json};
 
+use crate::client::retry;
+use crate::discovery::{object_path, pods_path};
 use crate::json::{items, text};
 use crate::objects::{Pod, Unread};
 use crate::workloads::name_of;
-use crate::{Client, escape, pod_probe};
+use crate::{Client, pod_probe};
 
 const NAMESPACE: &str = "kube-system";
 
 const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/kube-system/deployments/coredns";
-
-const WORKLOAD: &str = "Deployment kube-system/coredns";
 
 /// The time after which a probe that has not ended counts as working.
 const START_TIME: Duration = Duration::from_secs(30);
@@ -29,41 +30,57 @@ const FIELDS: [&str; 5] =
 
 /// Returns whether `pod` is a ready pod of `CoreDNS`.
 pub(crate) fn serves_dns(pod: &Pod) -> bool {
-    pod.is_ready() && name_of(pod).is_some_and(|it| it == WORKLOAD)
+    pod.is_ready() && name_of(pod).is_some_and(|it| it.is("Deployment", NAMESPACE, "coredns"))
+}
+
+/// Returns its Deployment, which is null if there is none.
+async fn deployment(client: &Client) -> Result<Json, ApiError> {
+    Ok(retry(|| client.find(DEPLOYMENT)).await?.unwrap_or_default())
 }
 
 /// Describes why the successor of `pod` would not start with the current additions.
-pub(crate) async fn obstacle(client: &Client, pod: &Pod) -> Option<DrainObstacle> {
-    let deployment: Json = client.get(DEPLOYMENT).await.ok()?;
-    let name = additions(&deployment)?;
-    let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps/{}", escape(name));
-    client.find::<Unread>(&path).await.ok()??;
-    let error = failure(client, &manifest(&pod.spec.node_name, &deployment, None)?).await?;
-    Some(DrainObstacle::new(
-        format!("the next pod of {WORKLOAD} would not start ({error})"),
-        format!("correct the cause, which is probably in the ConfigMap {NAMESPACE}/{name}"),
-    ))
+pub(crate) async fn obstacle(client: &Client, pod: &Pod) -> Result<Option<Problem>, ApiError> {
+    let deployment = deployment(client).await?;
+    let Some(name) = additions(&deployment) else { return Ok(None) };
+    let path = object_path("v1", "ConfigMap", NAMESPACE, name);
+    if retry(|| client.find::<Unread>(&path)).await?.is_none() {
+        return Ok(None);
+    }
+    Ok(failure(client, pod, &deployment, None).await?.map(|error| {
+        Problem::new(
+            format!("the next pod of Deployment {NAMESPACE}/coredns would not start ({error})"),
+            format!("correct the cause, which is probably in the ConfigMap {NAMESPACE}/{name}"),
+        )
+    }))
 }
 
 /// Returns the error of `CoreDNS` if `object` changes the `live` additions to ones with which it would not start.
-pub(crate) async fn rejection(client: &Client, live: &Json, object: &Json) -> Option<String> {
+pub(crate) async fn rejection(
+    client: &Client,
+    live: &Json,
+    object: &Json,
+) -> Result<Option<String>, ApiError> {
     let is_candidate = text(object, "/kind") == "ConfigMap"
         && text(object, "/metadata/namespace") == NAMESPACE
         && live.get("data") != object.get("data");
-    let files = object.get("data")?.as_object().filter(|_| is_candidate)?;
-    let deployment: Json = client.get(DEPLOYMENT).await.ok()?;
-    additions(&deployment).filter(|name| *name == text(object, "/metadata/name"))?;
-    let pods = format!("/api/v1/namespaces/{NAMESPACE}/pods");
-    let pod = client.list::<Pod>(&pods).await.ok()?.into_iter().find(serves_dns)?;
-    failure(client, &manifest(&pod.spec.node_name, &deployment, Some(files))?).await
+    let files = object.get("data").and_then(Json::as_object).filter(|_| is_candidate);
+    let Some(files) = files else { return Ok(None) };
+    let deployment = deployment(client).await?;
+    if additions(&deployment) != Some(text(object, "/metadata/name")) {
+        return Ok(None);
+    }
+    match client.list(&pods_path(NAMESPACE)).await?.into_iter().find(serves_dns) {
+        Some(pod) => failure(client, &pod, &deployment, Some(files)).await,
+        None => Ok(None),
+    }
 }
 
 /// Returns whether `CoreDNS` runs without the `ConfigMap` called `name`.
-pub(crate) async fn ignores(client: &Client, name: &str) -> bool {
-    client.get(DEPLOYMENT).await.is_ok_and(|deployment: Json| {
+pub(crate) async fn ignores(client: &Client, name: &str) -> Result<bool, ApiError> {
+    Ok(client.find(DEPLOYMENT).await?.is_some_and(|deployment: Json| {
         let mut volumes = items(&deployment, "/spec/template/spec/volumes").iter();
-        volumes.all(|it| text(it, "/configMap/name") != name)
-    })
+        volumes.all(|volume| text(volume, "/configMap/name") != name)
+    }))
 }
 
 fn is_optional(volume: &Json) -> bool {
@@ -83,15 +100,21 @@ fn error_in(log: &str) -> &str {
     log.lines().rfind(|line| !is_note(line)).unwrap_or("no output")
 }
 
-/// Returns the error of the probe if it fails.
-async fn failure(client: &Client, probe: &Json) -> Option<String> {
+/// Returns the error of the probe beside `pod`, if it fails.
+async fn failure(
+    client: &Client,
+    pod: &Pod,
+    deployment: &Json,
+    files: Option<&Map<String, Json>>,
+) -> Result<Option<String>, ApiError> {
+    let Some(probe) = manifest(&pod.spec.node_name, deployment, files) else { return Ok(None) };
     let started_at = Instant::now();
     let judge = |pod: &Pod| match pod.failure().filter(|it| it.reason == "Error") {
         Some(exit) => Some(Some(error_in(&exit.message).to_owned())),
         None => (pod.is_ready() || pod.has_finished() || started_at.elapsed() >= START_TIME)
             .then_some(None),
     };
-    pod_probe::observe(client, NAMESPACE, probe, judge).await?
+    Ok(pod_probe::observe(client, NAMESPACE, &probe, judge).await?.flatten())
 }
 
 /// Returns the probe. It gets the `files` that replace the additions from its own annotations, so it needs no other object.

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::{Value as Json, json};
 
+use crate::cluster_objects::PODS;
 use crate::json::{items, text};
 use crate::maintenance::withdrawal::set_unready;
-use crate::watch::PODS;
 use crate::{Client, escape};
 
 const SLICES: &str = "/apis/discovery.k8s.io/v1";

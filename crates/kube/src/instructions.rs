@@ -4,22 +4,24 @@ use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ApiRequest, ApiVerb, ManifestReport,
-    ManifestSet, ReadResult,
+    PodProbe, ReadResult,
 };
 use serde_json::Value as Json;
 
 use crate::client::{FAILOVER_TIME, POLL_INTERVAL, retry};
+use crate::cluster_objects::PODS;
 use crate::health::heartbeats;
 use crate::maintenance::withdrawal;
 use crate::objects::Node;
-use crate::watch::{PODS, Watch};
+use crate::watch::Watch;
 use crate::{
-    Client, conditions, controller_probe, health, maintenance, manifests, node_metadata, pod_probe,
-    rollouts, workloads,
+    Client, ClusterObjects, conditions, controller_probe, health, maintenance, manifests,
+    node_metadata, pod_probe, rollouts, workloads,
 };
 
 /// Answers a query.
 pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiError> {
+    let objects = &ClusterObjects::new(client);
     let answer = match query {
         ApiQuery::Get(path) => ApiAnswer::Response(client.text(&path).await.map(ApiBody)),
         ApiQuery::Maintenance(request) => {
@@ -34,25 +36,23 @@ pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiE
         ApiQuery::NodeMetadata(nodes) => {
             ApiAnswer::Changes(node_metadata::plan(client, &nodes).await?)
         }
-        ApiQuery::Manifests(objects) => {
-            ApiAnswer::Changes(manifests::plan(client, &ManifestSet::new(objects)).await?.changes)
-        }
+
         ApiQuery::ManifestSet(set) => ApiAnswer::Manifests(manifests::plan(client, &set).await?),
         ApiQuery::WorkloadsRecovered(node) => {
             return maintenance::check_recovered(client, &node).await.map(ReadResult::Ready);
         }
         ApiQuery::NodesReady(names) => {
-            return Ok(ReadResult::Ready(check_ready(client, &names).await));
+            return Ok(ReadResult::Ready(check_ready(objects, &names).await));
         }
-        ApiQuery::NodeHealth => ApiAnswer::Health(health::read_nodes(client).await?.into()),
+        ApiQuery::NodeHealth => ApiAnswer::Health(health::read_nodes(objects).await?.into()),
         ApiQuery::ClusterHealth => {
-            ApiAnswer::Health(Box::pin(health::read_all(client)).await?.into())
+            ApiAnswer::Health(Box::pin(health::read_all(objects)).await?.into())
         }
         ApiQuery::HealthProbes(probes) => {
             ApiAnswer::HealthProbes(health::run_probes(client, probes).await)
         }
-        ApiQuery::Workloads => ApiAnswer::Workloads(workloads::read(client).await?),
-        ApiQuery::Applications => ApiAnswer::Applications(Box::pin(rollouts::read(client)).await?),
+        ApiQuery::Workloads => ApiAnswer::Workloads(workloads::read(objects).await?),
+        ApiQuery::Applications => ApiAnswer::Applications(Box::pin(rollouts::read(objects)).await?),
         ApiQuery::Conditions(request) => {
             ApiAnswer::Conditions(Box::pin(conditions::check_conditions(client, &request)).await?)
         }
@@ -64,7 +64,7 @@ pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiE
             ApiAnswer::NodeEffects(retry(|| workloads::placement::effects(client, &nodes)).await?)
         }
         ApiQuery::Readmission(restarts) => ApiAnswer::PodRejections(
-            Box::pin(workloads::readmission::rejections(client, &restarts)).await?,
+            Box::pin(workloads::readmission::rejections(objects, &restarts)).await?,
         ),
         ApiQuery::ServingSilentNodes(nodes) => {
             let names = Box::pin(heartbeats::serving_silent(client, nodes)).await?;
@@ -78,7 +78,8 @@ pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiE
             )));
         }
         ApiQuery::SandboxFailures => {
-            return Ok(ReadResult::Names(pod_probe::sandbox_failures(client).await));
+            // `None` says that they are unknown.
+            return Ok(ReadResult::Names(pod_probe::sandbox_failures(client).await.ok()));
         }
     };
     Ok(ReadResult::Kubernetes(answer))
@@ -89,18 +90,22 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
     match action {
         ApiAction::Send(request) => return Ok(ApiAnswer::Response(client.send(request).await)),
         ApiAction::ProbePods { nodes, timeout_ms } => {
-            return Ok(ApiAnswer::PodProbes(pod_probe::probe(client, nodes, timeout_ms).await));
+            let probes = pod_probe::probe(client, nodes, Duration::from_millis(timeout_ms))
+                .await
+                .into_iter();
+            let inconclusive = |error: ApiError| PodProbe::Inconclusive(error.to_string());
+            let probes = probes.map(|(node, result)| (node, result.unwrap_or_else(inconclusive)));
+            return Ok(ApiAnswer::PodProbes(probes.collect()));
         }
-        ApiAction::ProbeDeployment { timeout_ms } => {
-            let fault = controller_probe::fault(client, None, Duration::from_millis(timeout_ms));
-            return Ok(ApiAnswer::Flag(matches!(fault.await, Ok(None))));
-        }
+
         ApiAction::ProbeControllers { timeout_ms } => {
             let fault = controller_probe::fault(client, None, Duration::from_millis(timeout_ms));
             fault.await?.map(ApiError::other).map_or(Ok(()), Err)?;
         }
         ApiAction::ProbeReplacements(earlier) => {
-            let admitted = Box::pin(workloads::replacements::probe(client, &earlier)).await?;
+            let admitted =
+                Box::pin(workloads::replacements::probe(&ClusterObjects::new(client), &earlier))
+                    .await?;
             return Ok(ApiAnswer::Replacements(admitted));
         }
         ApiAction::RenewLeases(nodes) => heartbeats::renew(client, &nodes).await?,
@@ -113,11 +118,7 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
             maintenance::evict_one_of_each(client, &node, workloads).await?;
         }
         ApiAction::SetNodeMetadata(nodes) => node_metadata::apply(client, &nodes).await?,
-        ApiAction::ApplyManifests { manifests, timeout_ms } => {
-            let timeout = timeout_ms.map(Duration::from_millis);
-            manifests::apply(client, &ManifestSet::new(manifests), timeout, &mut Vec::new())
-                .await?;
-        }
+
         ApiAction::ApplyManifestSet { set, timeout_ms } => {
             let (mut report, timeout) =
                 (ManifestReport::default(), timeout_ms.map(Duration::from_millis));
@@ -131,7 +132,9 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
             rollouts::pending::record(client, &pending, &finished).await?;
         }
         ApiAction::ReplaceStuckPod(set) => {
-            return Ok(ApiAnswer::Flag(rollouts::replace_stuck_pod(client, &set).await?.is_some()));
+            return Ok(ApiAnswer::Flag(
+                rollouts::replace_stuck_pod(client, &set.into()).await?.is_some(),
+            ));
         }
         ApiAction::EvictStalePods(request) => {
             Box::pin(maintenance::evict_stale_pods(client, &request)).await?;
@@ -145,8 +148,8 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
 /// The controller manager removes this taint a moment after the node has become Ready.
 const NOT_READY_TAINT: &str = "node.kubernetes.io/not-ready";
 
-async fn check_ready(client: &Client, names: &[String]) -> Result<(), String> {
-    let nodes: Vec<Node> = client.list("/api/v1/nodes").await.map_err(|error| error.to_string())?;
+async fn check_ready(objects: &ClusterObjects<'_>, names: &[String]) -> Result<(), String> {
+    let nodes = objects.nodes().await.map_err(|error| error.to_string())?;
     for name in names {
         let node = nodes.iter().find(|node| node.metadata.name == *name);
         if let Some(problem) = node.map_or(Some("it has not registered"), Node::problem) {

@@ -3,7 +3,7 @@
 use serde_json::Value as Json;
 
 /// Returns the text at `pointer`, which is empty if there is none.
-pub(crate) fn text<'a>(object: &'a Json, pointer: &str) -> &'a str {
+pub fn text<'a>(object: &'a Json, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Json::as_str).unwrap_or_default()
 }
 

@@ -11,7 +11,7 @@ use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use k3sup_rs_core::address::bracketed;
 use serde_json::{Value as Json, json};
 
-use crate::client::POLL_INTERVAL;
+use crate::client::{POLL_INTERVAL, optional_detail};
 use crate::json::text;
 use crate::{Client, escape};
 
@@ -113,7 +113,7 @@ async fn run_pods(
         let mut pods: Vec<Json> =
             client.list(&format!("{PODS}?labelSelector={}%3D{role}", escape(LABEL))).await?;
         // Without the events, the wait is only longer.
-        let failures: Vec<Json> = client.list(SANDBOX_FAILURES).await.unwrap_or_default();
+        let failures: Vec<Json> = optional_detail(client.list(SANDBOX_FAILURES).await);
         for pod in &mut pods {
             record_sandbox_failure(pod, &failures);
             let is_unseen = text(pod, "/status/startTime").is_empty();

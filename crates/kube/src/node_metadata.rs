@@ -11,6 +11,8 @@ use k3sup_rs_cluster::protocol::{ApiError, NodeMetadata, ObjectChange, ObjectCha
 use serde_json::{Map, Value as Json, json};
 pub use successors::{Successor, forget_successor, save_node_metadata};
 
+use crate::cluster_objects::NODES;
+use crate::json::items;
 use crate::objects::Node;
 use crate::{Client, escape};
 
@@ -32,7 +34,7 @@ pub(crate) async fn plan(
     desired: &[NodeMetadata],
 ) -> Result<Vec<ObjectChange>, ApiError> {
     let (nodes, records) =
-        futures::try_join!(client.list::<Json>("/api/v1/nodes"), successors::read(client))?;
+        futures::try_join!(client.list::<Json>(NODES), successors::read(client))?;
     let handovers = successors::due(records, &nodes, desired);
     let change = |node: &Json| {
         let name = node.pointer("/metadata/name")?.as_str()?;
@@ -139,7 +141,7 @@ fn edit_map(object: &mut Json, field: &str, edit: impl FnOnce(&mut Map<String, J
 }
 
 fn taints(node: &Json) -> &[Json] {
-    node.pointer("/spec/taints").and_then(Json::as_array).map_or(&[], Vec::as_slice)
+    items(node, "/spec/taints")
 }
 
 fn parse_taint(text: &str) -> Json {

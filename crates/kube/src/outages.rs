@@ -4,33 +4,23 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::checks::workloads::{NodeLoss, WorkloadFacts};
 use k3sup_rs_cluster::protocol::ApiError;
-pub use with_data::survey_with_data;
 
-use crate::Client;
 use crate::controller_probe::is_test_pod;
-use crate::objects::{Node, PersistentVolume, Pod, Service, has_labels};
+use crate::objects::{Node, PersistentVolume, Pod, Service};
+use crate::{Client, ClusterObjects};
 
 /// The Service of the cluster's DNS, as K3s, kubeadm and the built-in node name it.
 pub(crate) const DNS_SERVICE: &str = "kube-system/kube-dns";
 
-/// Reads the cluster's workloads, and returns what depends on each node.
-pub async fn survey(client: &Client) -> Result<WorkloadFacts, ApiError> {
-    Ok(with_data::survey_with_data(client).await?.0)
-}
-
-pub(crate) mod with_data {
-    use super::{ApiError, Client, WorkloadFacts, analyze};
-
-    /// Like [`super::survey`], but also returns the Services whose pods have their data on their only node.
-    pub async fn survey_with_data(
-        client: &Client,
-    ) -> Result<(WorkloadFacts, Vec<String>), ApiError> {
-        let nodes = client.list("/api/v1/nodes").await?;
-        let pods = client.list("/api/v1/pods").await?;
-        let services = client.list("/api/v1/services").await?;
-        let volumes = client.list("/api/v1/persistentvolumes").await?;
-        Ok(analyze(&nodes, &pods, &services, &volumes))
-    }
+/// Returns what depends on each node, and the Services whose pods have their data on their only node.
+pub async fn survey_with_data(client: &Client) -> Result<(WorkloadFacts, Vec<String>), ApiError> {
+    let objects = ClusterObjects::new(client);
+    Ok(analyze(
+        objects.nodes().await?,
+        objects.pods().await?,
+        objects.services().await?,
+        objects.volumes().await?,
+    ))
 }
 
 fn analyze(
@@ -44,11 +34,7 @@ fn analyze(
     let (mut facts, mut stateful) = (WorkloadFacts::default(), Vec::new());
     let mut single_node_services = Vec::new();
     for service in services.iter().filter(|service| !service.spec.selector.is_empty()) {
-        let serves = |pod: &&Pod| {
-            pod.metadata.namespace == service.metadata.namespace
-                && pod.is_ready()
-                && has_labels(&pod.metadata.labels, &service.spec.selector)
-        };
+        let serves = |pod: &&Pod| pod.is_ready() && service.selects(pod);
         let hosts: BTreeSet<&str> =
             pods.iter().filter(serves).map(|pod| pod.spec.node_name.as_str()).collect();
         let name = service.metadata.qualified_name();

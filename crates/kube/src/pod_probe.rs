@@ -9,14 +9,16 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
-use k3sup_rs_cluster::protocol::{ApiVerb, POD_PROBES_AT_ONCE, PodProbe};
+use k3sup_rs_cluster::protocol::{ApiError, ApiVerb, POD_PROBES_AT_ONCE, PodProbe};
+use k3sup_rs_core::observed::ReadError;
 use serde_json::{Value as Json, json};
 
-use crate::client::POLL_INTERVAL;
-use crate::json::text;
+use crate::Client;
+use crate::client::{POLL_INTERVAL, is_outage, retry, unless_denied};
+use crate::discovery::pods_path;
+use crate::json::{items, text};
 use crate::objects::Pod;
 use crate::watch::Watch;
-use crate::{Client, escape};
 
 /// The probe's namespace, which always exists and which admission policies usually exempt.
 const NAMESPACE: &str = "/api/v1/namespaces/kube-system";
@@ -36,31 +38,31 @@ const IMAGE_REASONS: [&str; 3] = ["ErrImageNeverPull", "ErrImagePull", "ImagePul
 /// The number of attempts to delete a probe pod.
 const DELETE_ATTEMPTS: usize = 3;
 
-/// Returns the nodes whose kubelet fails to create the sandbox of a pending pod, or `None` if the API
-/// does not respond.
+/// Returns the nodes whose kubelet fails to create the sandbox of a pending pod.
 ///
 /// The result is only an indication: the cause may be in the pod, such as a missing runtime class.
-pub async fn sandbox_failures(client: &Client) -> Option<Vec<String>> {
-    let pods = client.get::<Json>(PENDING_PODS).await.ok()?;
-    let waiting: Vec<&Json> = items(&pods).filter(|pod| !has_sandbox(pod)).collect();
+pub(crate) async fn sandbox_failures(client: &Client) -> Result<Vec<String>, ApiError> {
+    let pods = client.get::<Json>(PENDING_PODS).await?;
+    let waiting: Vec<&Json> =
+        items(&pods, "/items").iter().filter(|pod| !has_sandbox(pod)).collect();
     if waiting.is_empty() {
-        return Some(Vec::new());
+        return Ok(Vec::new());
     }
-    let events = client.get::<Json>(SANDBOX_EVENTS).await.ok()?;
+    let events = client.get::<Json>(SANDBOX_EVENTS).await?;
     let failed_uids: BTreeSet<&str> =
-        items(&events).map(|event| text(event, "/involvedObject/uid")).collect();
+        items(&events, "/items").iter().map(|event| text(event, "/involvedObject/uid")).collect();
     let stuck = waiting.into_iter().filter(|pod| failed_uids.contains(text(pod, "/metadata/uid")));
     let nodes: BTreeSet<&str> = stuck.map(|pod| text(pod, "/spec/nodeName")).collect();
-    Some(nodes.into_iter().map(str::to_owned).collect())
+    Ok(nodes.into_iter().map(str::to_owned).collect())
 }
 
-/// Starts a probe on each of the nodes `targets`, and returns their names with the outcomes.
-pub async fn probe(
+/// Starts a probe on each of the nodes `targets`, and returns their names with the outcomes. An error is
+/// one of the API, and says nothing about the node.
+pub(crate) async fn probe(
     client: &Client,
     targets: Vec<String>,
-    timeout_ms: u64,
-) -> Vec<(String, PodProbe)> {
-    let timeout = Duration::from_millis(timeout_ms);
+    timeout: Duration,
+) -> Vec<(String, Result<PodProbe, ApiError>)> {
     let probes = futures::stream::iter(targets).map(|target| async move {
         let result = probe_node(client, &target, timeout).await;
         (target, result)
@@ -68,14 +70,19 @@ pub async fn probe(
     probes.buffer_unordered(POD_PROBES_AT_ONCE).collect().await
 }
 
-async fn probe_node(client: &Client, target: &str, timeout: Duration) -> PodProbe {
+async fn probe_node(
+    client: &Client,
+    target: &str,
+    timeout: Duration,
+) -> Result<PodProbe, ApiError> {
     let deadline = Instant::now() + timeout;
     // Every run uses the same name, so a pod left behind by a killed run is replaced.
     let name = format!("k3sup-rs-probe-{target}");
     let path = format!("{NAMESPACE}/pods/{name}");
     let result = match create(client, &manifest(&name, target, timeout), &path, deadline).await {
-        Ok(uid) => wait_for_sandbox(client, &path, &uid, deadline).await,
-        Err(result) => result,
+        Ok(Ok(uid)) => wait_for_sandbox(client, &path, &uid, deadline).await,
+        Ok(Err(outcome)) => Ok(outcome),
+        Err(error) => Err(error),
     };
     // Delete the pod even if its creation failed, in case only the response was lost.
     let mut delete_result = Ok(());
@@ -90,30 +97,37 @@ async fn probe_node(client: &Client, target: &str, timeout: Duration) -> PodProb
     let events = format!("{NAMESPACE}/events?fieldSelector=involvedObject.name%3D{name}");
     let _ = client.delete(&events).await;
     match (result, delete_result) {
-        (PodProbe::Started, Err(error)) => {
-            PodProbe::Inconclusive(format!("cannot delete the pod kube-system/{name}: {error}"))
+        (Ok(PodProbe::Started), Err(error)) => {
+            Ok(PodProbe::Inconclusive(format!("cannot delete the pod kube-system/{name}: {error}")))
         }
         (result, _) => result,
     }
 }
 
-/// Runs the pod `probe` until `judge` has a verdict about it, and deletes it. Returns `None` if it cannot run.
+/// Runs the pod `probe` until `judge` has a verdict about it, and deletes it. Returns `None` if the cluster does not let
+/// it run.
 pub(crate) async fn observe<T>(
     client: &Client,
     namespace: &str,
     probe: &Json,
     mut judge: impl FnMut(&Pod) -> Option<T>,
-) -> Option<T> {
-    let pods = format!("/api/v1/namespaces/{}/pods", escape(namespace));
+) -> Result<Option<T>, ApiError> {
+    let pods = pods_path(namespace);
     let path = format!("{pods}/{}", text(probe, "/metadata/name"));
+    let create = || async {
+        unless_denied(client.delete(&path).await)?;
+        unless_denied(client.write(ApiVerb::Create, &pods, probe).await)
+    };
     let attempt = async {
-        client.delete(&path).await.ok()?;
         let mut changes = Watch::start(client, &pods).await;
-        client.write(ApiVerb::Create, &pods, probe).await.ok()?;
+        if retry(create).await?.is_none() {
+            return Ok(None);
+        }
         loop {
             changes.changed().await;
-            if let Some(verdict) = judge(&client.get(&path).await.ok()?) {
-                return Some(verdict);
+            let Some(pod) = retry(|| client.find(&path)).await? else { return Ok(None) };
+            if let Some(verdict) = judge(&pod) {
+                return Ok(Some(verdict));
             }
         }
     };
@@ -159,16 +173,16 @@ pub(crate) fn manifest(name: &str, target: &str, timeout: Duration) -> Json {
     })
 }
 
-/// Creates the pod and returns its UID. On failure, returns the probe's result as the error.
+/// Creates the pod and returns its UID. If the pod is not admitted, the inner error is the probe's result.
 async fn create(
     client: &Client,
     pod: &Json,
     path: &str,
     deadline: Instant,
-) -> Result<String, PodProbe> {
+) -> Result<Result<String, PodProbe>, ApiError> {
     loop {
         let error = match client.write(ApiVerb::Create, &format!("{NAMESPACE}/pods"), pod).await {
-            Ok(created) => return Ok(text(&created, "/metadata/uid").to_owned()),
+            Ok(created) => return Ok(Ok(text(&created, "/metadata/uid").to_owned())),
             Err(error) => error,
         };
         // A new cluster admits no pods until its controller manager has created the default service
@@ -178,10 +192,14 @@ async fn create(
             || error.message.contains("webhook");
         let is_past_deadline = Instant::now() >= deadline;
         if lacks_account && is_past_deadline {
-            return Err(PodProbe::Failed(error.to_string()));
+            return Ok(Err(PodProbe::Failed(error.to_string())));
         }
         if !lacks_account && (is_denied || is_past_deadline) {
-            return Err(PodProbe::Inconclusive(error.to_string()));
+            return if is_outage(&error) {
+                Err(error)
+            } else {
+                Ok(Err(PodProbe::Inconclusive(error.to_string())))
+            };
         }
         if error.is("AlreadyExists") {
             // If the deletion fails, the next creation fails too and reports the error.
@@ -193,20 +211,28 @@ async fn create(
 
 /// Waits for the pod's sandbox. A failure counts only at the deadline, because the kubelet retries,
 /// and on a new node the first attempts fail until the network is set up.
-async fn wait_for_sandbox(client: &Client, path: &str, uid: &str, deadline: Instant) -> PodProbe {
+async fn wait_for_sandbox(
+    client: &Client,
+    path: &str,
+    uid: &str,
+    deadline: Instant,
+) -> Result<PodProbe, ApiError> {
     let mut pods = Watch::start(client, &format!("{NAMESPACE}/pods")).await;
     loop {
         let is_past_deadline = Instant::now() >= deadline;
         match client.get::<Json>(path).await {
-            Ok(pod) if has_sandbox(&pod) => return PodProbe::Started,
+            Ok(pod) if has_sandbox(&pod) => return Ok(PodProbe::Started),
             // The kubelet did not admit the pod, for example because the node is full.
             Ok(pod) if text(&pod, "/status/phase") == "Failed" => {
-                return PodProbe::Inconclusive(text(&pod, "/status/message").to_owned());
+                return Ok(PodProbe::Inconclusive(text(&pod, "/status/message").to_owned()));
             }
-            Ok(_) if is_past_deadline => return PodProbe::Failed(last_warning(client, uid).await),
-            Err(error) if is_past_deadline || error.is("NotFound") => {
-                return PodProbe::Inconclusive(error.to_string());
+            Ok(_) if is_past_deadline => {
+                return Ok(PodProbe::Failed(last_warning(client, uid).await));
             }
+            Err(error) if error.is("NotFound") => {
+                return Ok(PodProbe::Inconclusive(error.to_string()));
+            }
+            Err(error) if is_past_deadline => return Err(error),
             _ => pods.changed().await,
         }
     }
@@ -215,8 +241,14 @@ async fn wait_for_sandbox(client: &Client, path: &str, uid: &str, deadline: Inst
 /// Returns the kubelet's latest warning about the pod with this UID.
 async fn last_warning(client: &Client, uid: &str) -> String {
     let path = format!("{NAMESPACE}/events?fieldSelector=involvedObject.uid%3D{uid}");
-    let events = client.get::<Json>(&path).await.unwrap_or_default();
-    let warnings = items(&events).filter(|event| text(event, "/type") == "Warning");
+    let events: Json = match client.get(&path).await {
+        Ok(events) => events,
+        Err(error) => {
+            return format!("Failed to start in time, and {}", ReadError::new("its events", error));
+        }
+    };
+    let warnings =
+        items(&events, "/items").iter().filter(|event| text(event, "/type") == "Warning");
     match warnings.max_by_key(|event| text(event, "/lastTimestamp")) {
         Some(event) => format!("{}: {}", text(event, "/reason"), text(event, "/message")),
         None => {
@@ -233,8 +265,4 @@ fn has_sandbox(pod: &Json) -> bool {
         container.pointer("/state/running").is_some()
             || IMAGE_REASONS.contains(&text(container, "/state/waiting/reason"))
     })
-}
-
-fn items(list: &Json) -> impl Iterator<Item = &Json> {
-    list.get("items").and_then(Json::as_array).into_iter().flatten()
 }

@@ -9,9 +9,6 @@ use crate::Client;
 use crate::client::POLL_INTERVAL;
 use crate::objects::{Object, Unread};
 
-/// All pods of the cluster.
-pub(crate) const PODS: &str = "/api/v1/pods";
-
 /// The longest pause. A wait may also depend on other objects, and has a deadline to keep.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use k3sup_rs_core::observed::ReadError;
+use k3sup_rs_core::problem::Problem;
 use serde::{Deserialize, Serialize};
 
 use super::maintenance::{ConditionRequest, ConditionState};
@@ -88,6 +90,12 @@ impl fmt::Display for ApiError {
 
 impl std::error::Error for ApiError {}
 
+impl From<ReadError> for ApiError {
+    fn from(error: ReadError) -> Self {
+        Self::other(error.to_string())
+    }
+}
+
 /// A question that changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ApiQuery {
@@ -101,8 +109,7 @@ pub enum ApiQuery {
     NodeMetadata(Vec<NodeMetadata>),
     /// Whether these nodes are Ready: [`super::ReadResult::Ready`].
     NodesReady(Vec<String>),
-    /// The effect of [`ApiAction::ApplyManifests`]: [`ApiAnswer::Changes`].
-    Manifests(Vec<Manifest>),
+
     /// The nodes that fail to create the sandbox of a pending pod: [`super::ReadResult::Names`].
     SandboxFailures,
     /// The effect of [`ApiAction::ApplyManifestSet`]: [`ApiAnswer::Manifests`].
@@ -158,14 +165,7 @@ pub enum ApiAction {
     },
     /// Sets the labels and taints that the inventory owns.
     SetNodeMetadata(Vec<NodeMetadata>),
-    /// Applies the objects, and deletes those that an earlier call created and this one lacks.
-    ApplyManifests {
-        /// All objects of the inventory.
-        manifests: Vec<Manifest>,
-        /// How long to retry an object that the cluster cannot accept yet, in milliseconds. `None`
-        /// leaves such objects out, and deletes nothing.
-        timeout_ms: Option<u64>,
-    },
+
     /// Creates the object at a path, or replaces it.
     Put {
         /// The object's path.
@@ -182,12 +182,13 @@ pub enum ApiAction {
         /// The timeout for each pod, in milliseconds.
         timeout_ms: u64,
     },
-    /// Like [`Self::ApplyManifests`], but spares the objects of empty sources, and reports what it
-    /// has deleted: [`ApiAnswer::Manifests`].
+    /// Applies the objects, and deletes those that an earlier call created and this one lacks, unless their source is
+    /// empty: [`ApiAnswer::Manifests`].
     ApplyManifestSet {
         /// The inventory's objects.
         set: ManifestSet,
-        /// As in [`Self::ApplyManifests`].
+        /// How long to retry an object that the cluster cannot accept yet, in milliseconds. `None`
+        /// leaves such objects out, and deletes nothing.
         timeout_ms: Option<u64>,
     },
     /// Cordons a node until [`Self::FinishMaintenance`], and evicts one ready pod of each workload
@@ -198,12 +199,7 @@ pub enum ApiAction {
         /// The workloads, as `Kind namespace/name`.
         workloads: BTreeSet<String>,
     },
-    /// Creates a Deployment, waits until its pod reaches the scheduler, and deletes it:
-    /// [`ApiAnswer::Flag`].
-    ProbeDeployment {
-        /// The timeout, in milliseconds.
-        timeout_ms: u64,
-    },
+
     /// Writes every Secret back unchanged, so that the API server stores it with its current key.
     RewriteSecrets,
     /// Edits the cluster's record of pending rollouts.
@@ -219,7 +215,8 @@ pub enum ApiAction {
     EvictStalePods(Maintenance),
     /// Takes the pods that stay on these nodes out of their Services for the next few seconds.
     WithdrawPods(Vec<String>),
-    /// Like [`Self::ProbeDeployment`], but fails with the part of the control plane that has not acted.
+    /// Creates a Deployment, waits until its pod reaches the scheduler, and deletes it. Fails with the part of the
+    /// control plane that has not acted.
     ProbeControllers {
         /// The timeout, in milliseconds.
         timeout_ms: u64,
@@ -243,7 +240,7 @@ impl ApiAction {
                 helm.wait_ms(timeout_ms.unwrap_or_default())
             }
             // The objects and then the charts each get the timeout.
-            Self::ApplyManifests { timeout_ms, .. } | Self::ApplyManifestSet { timeout_ms, .. } => {
+            Self::ApplyManifestSet { timeout_ms, .. } => {
                 2 * (timeout_ms.unwrap_or_default() + API_WAIT_MS)
             }
             Self::FinishMaintenance { timeout_ms, .. } => {
@@ -307,41 +304,11 @@ pub enum ApiAnswer {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainObstacles {
     /// The obstacles that the API shows.
-    pub lasting: Vec<DrainObstacle>,
+    pub lasting: Vec<Problem>,
     /// The directories that are an obstacle if their files are on this node only.
     pub host_paths: Vec<MovingHostPath>,
     /// The labels that only this node has and that the inventory has not set, by the workload that selects them.
     pub needed_labels: BTreeMap<String, BTreeMap<String, String>>,
-}
-
-/// A reason why a drain must not start, and the ways forward.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct DrainObstacle {
-    /// What would go wrong.
-    pub problem: String,
-    /// The manual step that removes the cause.
-    pub step: String,
-    /// What `--drain-force` does instead, if it overrides this obstacle.
-    pub forced_effect: Option<String>,
-}
-
-impl DrainObstacle {
-    /// Creates an obstacle that only `step` removes.
-    pub fn new(problem: impl Into<String>, step: impl Into<String>) -> Self {
-        Self { problem: problem.into(), step: step.into(), forced_effect: None }
-    }
-
-    /// Lets `--drain-force` override the obstacle, with this `effect`.
-    pub fn or_force(self, effect: impl Into<String>) -> Self {
-        Self { forced_effect: Some(effect.into()), ..self }
-    }
-}
-
-impl fmt::Display for DrainObstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; {}", self.problem, self.step)?;
-        self.forced_effect.iter().try_for_each(|it| write!(f, ", or pass `--drain-force` to {it}"))
-    }
 }
 
 /// A `hostPath` of a workload whose pods a drain moves to another node.

@@ -41,13 +41,13 @@ pub use helm::{HELM_WAIT_MS, HelmRelease, HelmReleaseSet};
 pub use http::{DownloadTarget, HostHttpResponse, HttpRequest};
 pub use kubernetes::{
     API_WAIT_MS, ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ApiRequest, ApiVerb,
-    DrainObstacle, DrainObstacles, DrainOptions, EmptySource, KubernetesApi, Maintenance,
-    MaintenancePlan, Manifest, ManifestReport, ManifestSet, MovingHostPath, NodeEffect,
-    NodeMetadata, ObjectChange, ObjectChangeKind,
+    DrainObstacles, DrainOptions, EmptySource, KubernetesApi, Maintenance, MaintenancePlan,
+    Manifest, ManifestReport, ManifestSet, MovingHostPath, NodeEffect, NodeMetadata, ObjectChange,
+    ObjectChangeKind,
 };
 pub use logs::{LogLine, LogPage, LogPosition, LogQuery, LogSource, LogWriter};
 pub use machine::{MachineFacts, Mount, Nic, NicAddress};
-pub use maintenance::{ConditionProblem, ConditionRequest, ConditionState, ObjectCondition};
+pub use maintenance::{ConditionRequest, ConditionState, ObjectCondition};
 pub use mark::{PROTOCOL_FINGERPRINT, has_protocol_fingerprint};
 pub use measure::{
     DiskSpeed, ListenOutcome, MeasureRequest, MeasureResult, MetricsSource, ProbeEndpoint,
@@ -64,7 +64,7 @@ use crate::layout::K3sNode;
 pub const COMMAND: [&str; 2] = ["host", "--marker"];
 
 /// Version of this protocol; the executor refuses any other.
-pub const PROTOCOL_VERSION: u32 = 10;
+pub const PROTOCOL_VERSION: u32 = 11;
 
 /// One message to the executor.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -1,5 +1,6 @@
 //! The conditions on Kubernetes objects that must hold before a node is disrupted.
 
+use k3sup_rs_core::problem::Problem;
 use serde::{Deserialize, Serialize};
 
 /// An entry of the variable `maintenance_conditions`.
@@ -40,29 +41,6 @@ pub struct ConditionState {
     pub name: String,
     /// What must hold.
     pub description: String,
-    /// The reasons why it does not.
-    pub problems: Vec<ConditionProblem>,
-}
-
-/// One reason why a condition does not hold.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ConditionProblem {
-    /// The name under which `maintenance_ignore` lists it, which is usually that of an object.
-    pub name: String,
-    /// The description.
-    pub message: String,
-    /// Whether it suggests a mistake or needs a decision, so that waiting would not help.
-    pub is_lasting: bool,
-}
-
-impl ConditionProblem {
-    /// Creates a problem that may end by itself.
-    pub fn new(name: &str, message: String) -> Self {
-        Self { name: name.to_owned(), message, is_lasting: false }
-    }
-
-    /// Creates a problem that waiting would not solve.
-    pub fn lasting(name: &str, message: String) -> Self {
-        Self { is_lasting: true, ..Self::new(name, message) }
-    }
+    /// The reasons why it does not. `maintenance_ignore` lists one by its value, which is usually the name of an object.
+    pub problems: Vec<Problem>,
 }

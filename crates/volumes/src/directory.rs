@@ -35,7 +35,11 @@ impl Directory {
             return Err(format!("{path} is not a plain absolute path"));
         }
         let resolved = without_links(given).map_err(at(given))?;
-        let mut protected = config.protected.iter().filter_map(|it| without_links(it).ok());
+        // A path whose links cannot be followed is still protected as it is given.
+        let mut protected = config
+            .protected
+            .iter()
+            .map(|path| without_links(path).unwrap_or_else(|_| path.clone()));
         if let Some(other) =
             protected.find(|it| it.starts_with(&resolved) || resolved.starts_with(it))
         {

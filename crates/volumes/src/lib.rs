@@ -49,18 +49,11 @@ fn at(path: &std::path::Path) -> impl Fn(std::io::Error) -> String {
 
 /// Reads Kubernetes' and restic's JSON, in which an absent field is empty.
 mod json {
+    pub(crate) use k3sup_rs_kube::json::{items, text};
     use serde_json::Value as Json;
-
-    pub(crate) fn text<'a>(object: &'a Json, pointer: &str) -> &'a str {
-        object.pointer(pointer).and_then(Json::as_str).unwrap_or_default()
-    }
 
     pub(crate) fn number(object: &Json, pointer: &str) -> u64 {
         object.pointer(pointer).and_then(Json::as_u64).unwrap_or_default()
-    }
-
-    pub(crate) fn items<'a>(object: &'a Json, pointer: &str) -> &'a [Json] {
-        object.pointer(pointer).and_then(Json::as_array).map_or(&[], Vec::as_slice)
     }
 
     pub(crate) fn annotation<'a>(object: &'a Json, key: &str) -> Option<&'a str> {

@@ -305,10 +305,18 @@ impl Job<'_> {
         let directory = Directory::resolve(self.restic.config, &volume.path).ok()?;
         match self.listing.as_ref().filter(|_| !volume.is_excluded)? {
             Err(reason) => Some(Comparison::Unknown(reason.clone())),
-            Ok(all) => Some(Comparison::Files {
-                backup: all.iter().flatten().rfind(|it| it.is_complete && it.is_of(volume))?.files,
-                volume: directory.count_files(&[], COUNTED_FILES_MAX).ok()?,
-            }),
+            Ok(all) => {
+                let backup = all
+                    .iter()
+                    .flatten()
+                    .rfind(|backup| backup.is_complete && backup.is_of(volume))?
+                    .files;
+                let files = directory.count_files(&[], COUNTED_FILES_MAX);
+                Some(files.map_or_else(Comparison::Unknown, |volume| Comparison::Files {
+                    backup,
+                    volume,
+                }))
+            }
         }
     }
 

@@ -85,9 +85,7 @@ fn describe_api_action(action: &ApiAction) -> String {
         }
         ApiAction::FinishMaintenance { node, .. } => format!("return the node {node} to service"),
         ApiAction::SetNodeMetadata(_) => "set the labels and taints of nodes".to_owned(),
-        ApiAction::ApplyManifests { .. } | ApiAction::ApplyManifestSet { .. } => {
-            "apply the manifests".to_owned()
-        }
+        ApiAction::ApplyManifestSet { .. } => "apply the manifests".to_owned(),
         ApiAction::Delete(path) => format!("delete {path}"),
         ApiAction::ProbePods { nodes, .. } => format!("start a pod on {}", nodes.join(", ")),
         _ => "change Kubernetes objects".to_owned(),

@@ -3,7 +3,7 @@
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Check, Problem};
 
-use crate::protocol::{ConditionState, DrainObstacle};
+use crate::protocol::ConditionState;
 
 /// The number of objects that a finding names.
 const NAMES_MAX: usize = 10;
@@ -72,13 +72,13 @@ pub fn unreadable(check: Check, reason: &str) -> Problem {
 }
 
 /// Returns the finding for a disruption budget that blocks every drain.
-pub fn blocking_budget(DrainObstacle { problem, step, .. }: &DrainObstacle) -> Problem {
+pub fn blocking_budget(Problem { message, remedy, .. }: &Problem) -> Problem {
     Problem::warning(
         Check::Workloads,
         "blocks drains",
-        format!("{problem}, so `reboot` and `upgrade` cannot drain its nodes"),
+        format!("{message}, so `reboot` and `upgrade` cannot drain its nodes"),
     )
-    .advise(step.as_str())
+    .advise(remedy.clone())
 }
 
 /// Returns the finding for a condition that must hold before a node is disrupted.
@@ -101,13 +101,13 @@ fn condition_remedy(state: &ConditionState) -> Remedy {
     if state.name.is_empty() {
         return Remedy::manual("correct that variable in the inventory");
     }
-    let mut ignored: Vec<&str> = state.problems.iter().map(|it| it.name.as_str()).collect();
+    let mut ignored: Vec<&str> = state.problems.iter().map(|it| it.value.as_str()).collect();
     ignored.sort_unstable();
     ignored.dedup();
     if ignored.len() > NAMES_MAX {
         ignored = vec![state.name.as_str()];
     }
-    let is_mistake = state.problems.iter().any(|it| it.is_lasting && it.name == state.name);
+    let is_mistake = state.problems.iter().any(|it| !it.is_transient && it.value == state.name);
     let repair = if is_mistake && state.name.starts_with(char::is_uppercase) {
         format!("correct the entry with `kind: {}` in `maintenance_conditions`", state.name)
     } else {
@@ -267,8 +267,6 @@ mod tests {
 
     #[test]
     fn the_advice_for_a_condition_has_the_names_to_write() {
-        use crate::protocol::ConditionProblem;
-
         let advice = |problem| {
             let (name, description) = ("Cluster".to_owned(), "each Cluster is ready".to_owned());
             String::from(condition_remedy(&ConditionState {
@@ -277,9 +275,9 @@ mod tests {
                 problems: vec![problem],
             }))
         };
-        let unready = advice(ConditionProblem::new("db", String::new()));
+        let unready = advice(Problem::failure(Check::Workloads, "db", "").transient());
         assert!(unready.contains("add `db` to the list `maintenance_ignore`"), "{unready}");
-        let unknown = advice(ConditionProblem::lasting("Cluster", String::new()));
+        let unknown = advice(Problem::failure(Check::Workloads, "Cluster", ""));
         assert!(unknown.contains("the entry with `kind: Cluster`"), "{unknown}");
     }
 

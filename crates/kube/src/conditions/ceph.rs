@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::{ConditionProblem, ConditionRequest};
+use k3sup_rs_cluster::protocol::ConditionRequest;
+use k3sup_rs_core::problem::Problem;
 use serde_json::Value as Json;
 
+use super::unmet;
 use crate::json::text;
 use crate::objects::age;
 
@@ -38,19 +40,16 @@ fn is_harmless(code: &str) -> bool {
 }
 
 /// Returns the problems of `clusters`, or `None` if the nodes hold the data of none.
-pub(super) fn problems(
-    clusters: &[Json],
-    request: &ConditionRequest,
-) -> Option<Vec<ConditionProblem>> {
+pub(super) fn problems(clusters: &[Json], request: &ConditionRequest) -> Option<Vec<Problem>> {
     let is_local = |it: &&Json| it.pointer("/spec/external/enable") != Some(&Json::Bool(true));
     let local: Vec<&Json> = clusters.iter().filter(is_local).collect();
     (!local.is_empty()).then(|| local.iter().flat_map(|it| problems_of(it, request)).collect())
 }
 
-fn problems_of(cluster: &Json, request: &ConditionRequest) -> Vec<ConditionProblem> {
+fn problems_of(cluster: &Json, request: &ConditionRequest) -> Vec<Problem> {
     let name = text(cluster, "/metadata/name");
     let subject = format!("CephCluster {}/{name}", text(cluster, "/metadata/namespace"));
-    let problem = |name: &str, what: &str| ConditionProblem::new(name, format!("{subject} {what}"));
+    let problem = |name: &str, what: &str| unmet(name, format!("{subject} {what}")).transient();
     let health = text(cluster, "/status/ceph/health");
     let details = cluster.pointer("/status/ceph/details").and_then(Json::as_object);
     let mut problems = Vec::new();
@@ -98,7 +97,7 @@ mod tests {
         let cluster = json!({ "metadata": { "name": "main" }, "status": { "ceph": ceph } });
         let request = ConditionRequest { status_age_max_ms, ..ConditionRequest::default() };
         let found = problems(&[cluster], &request).unwrap();
-        found.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(" ")
+        found.iter().map(|it| it.value.as_str()).collect::<Vec<_>>().join(" ")
     }
 
     #[test]

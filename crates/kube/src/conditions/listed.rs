@@ -1,11 +1,14 @@
 //! The conditions that the inventory lists.
 
-use k3sup_rs_cluster::protocol::{ApiError, ConditionProblem, ObjectCondition};
+use k3sup_rs_cluster::protocol::{ApiError, ObjectCondition};
+use k3sup_rs_core::object_ref::ObjectRef;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::secret::MASK;
 use k3sup_rs_core::yaml::did_you_mean;
 use serde_json::Value as Json;
 
-use crate::discovery::{Discovery, ObjectName, version_path};
+use super::unmet;
+use crate::discovery::{Discovery, version_path};
 use crate::json::{items, text};
 use crate::{Client, escape};
 
@@ -28,11 +31,10 @@ pub(super) async fn problems(
     client: &Client,
     discovery: &mut Discovery<'_>,
     entry: &ObjectCondition,
-) -> Result<Vec<ConditionProblem>, ApiError> {
+) -> Result<Vec<Problem>, ApiError> {
     let ObjectCondition { api_version, kind, .. } = entry;
-    let mistake = |problem: String| {
-        vec![ConditionProblem::lasting(kind, format!("`maintenance_conditions`: {problem}"))]
-    };
+    let mistake =
+        |problem: String| vec![unmet(kind, format!("`maintenance_conditions`: {problem}"))];
     let resources = discovery.resources(api_version).await?;
     let Some(resource) = resources.iter().find(|it| it.kind == *kind) else {
         let similar = did_you_mean(kind, resources.iter().map(|it| it.kind.as_str()));
@@ -57,17 +59,17 @@ pub(super) async fn problems(
     let mut schemas = Json::Null;
     if objects.iter().any(|object| lacks_field(object, entry)) {
         let path = format!("/openapi/v3{}", version_path(api_version));
-        schemas = client.get(&path).await.unwrap_or_default();
+        schemas = client.find(&path).await?.unwrap_or_default();
     }
     let problem = |object: &Json| {
         // The items of a list need not have a kind.
-        let name = ObjectName { kind: kind.clone(), ..ObjectName::of(object) };
-        let deviation = deviation(object, entry, &schemas)?;
-        let qualified = format!("{}/{}", name.namespace, name.name);
-        Some(ConditionProblem::new(
-            qualified.trim_start_matches('/'),
-            format!("{name} {deviation}"),
-        ))
+        let name = ObjectRef::new(
+            kind,
+            text(object, "/metadata/namespace"),
+            text(object, "/metadata/name"),
+        );
+        let message = format!("{name} {}", deviation(object, entry, &schemas)?);
+        Some(unmet(&name.path(), message).about(name).transient())
     };
     Ok(objects.iter().filter_map(problem).collect())
 }

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::protocol::{ApiError, ConditionProblem, ConditionRequest, DrainObstacle};
+use k3sup_rs_cluster::protocol::{ApiError, ConditionRequest};
+use k3sup_rs_core::problem::Problem;
 use serde_json::Value as Json;
 
+use super::unmet;
 use crate::discovery::group_path;
-use crate::health::list;
 use crate::json::{items, text};
 use crate::objects::Pod;
 use crate::{Client, escape};
@@ -23,7 +24,7 @@ const DEFAULT_DRAIN_POLICY: &str = "block-if-contains-last-replica";
 
 /// The objects that show the state of the volumes.
 #[derive(Default)]
-pub(super) struct Longhorn {
+pub(crate) struct Longhorn {
     volumes: Vec<Json>,
     replicas: Vec<Json>,
     /// The nodes on which Longhorn may place replicas.
@@ -33,34 +34,30 @@ pub(super) struct Longhorn {
     drain_policy: String,
 }
 
-/// Describes the volumes for which Longhorn would never let the drain of `node` evict its `pods`.
-/// It does lift the budget of an instance manager once each volume has a healthy replica elsewhere.
-pub(crate) async fn drain_obstacles(
-    client: &Client,
-    node: &str,
-    pods: &[Pod],
-) -> Result<Vec<DrainObstacle>, ApiError> {
-    let (key, value) = MANAGER_LABEL;
-    if !pods.iter().any(|pod| pod.metadata.labels.get(key).is_some_and(|it| it == value)) {
-        return Ok(Vec::new());
-    }
-    let Some(path) = group_path(client, GROUP).await? else { return Ok(Vec::new()) };
-    let storage = Longhorn::read(client, &path).await?;
-    Ok(storage.map_or_default(|it| it.drain_obstacles(node)))
-}
-
 impl Longhorn {
+    /// Like [`Self::read`], if one of `pods` is an instance manager, whose budget Longhorn may refuse to lift.
+    pub(crate) async fn read_for(client: &Client, pods: &[Pod]) -> Result<Option<Self>, ApiError> {
+        let (key, value) = MANAGER_LABEL;
+        if !pods.iter().any(|pod| pod.metadata.labels.get(key).is_some_and(|label| label == value))
+        {
+            return Ok(None);
+        }
+        let Some(path) = group_path(client, GROUP).await? else { return Ok(None) };
+        Self::read(client, &path).await
+    }
+
     /// Reads the objects below the group's `path`. Returns `None` if there is no volume.
     pub(super) async fn read(client: &Client, path: &str) -> Result<Option<Self>, ApiError> {
-        let volumes: Vec<Json> = list(client, &format!("{path}/volumes")).await?;
+        let volumes: Vec<Json> = client.list_if_served(&format!("{path}/volumes")).await?;
         let Some(first) = volumes.first() else { return Ok(None) };
         let namespace = format!("namespaces/{}", escape(text(first, "/metadata/namespace")));
-        let replicas = list(client, &format!("{path}/replicas")).await?;
-        let mut nodes: Vec<Json> = list(client, &format!("{path}/nodes")).await?;
+        let replicas = client.list_if_served(&format!("{path}/replicas")).await?;
+        let mut nodes: Vec<Json> = client.list_if_served(&format!("{path}/nodes")).await?;
         nodes.retain(takes_replicas);
         let selector = escape(&format!("{}={}", MANAGER_LABEL.0, MANAGER_LABEL.1));
-        let mut managers: Vec<Pod> =
-            list(client, &format!("/api/v1/{namespace}/pods?labelSelector={selector}")).await?;
+        let mut managers: Vec<Pod> = client
+            .list_if_served(&format!("/api/v1/{namespace}/pods?labelSelector={selector}"))
+            .await?;
         managers.retain(Pod::is_ready);
         let policy: Option<Json> =
             client.find(&format!("{path}/{namespace}/settings/node-drain-policy")).await?;
@@ -74,7 +71,7 @@ impl Longhorn {
         }))
     }
 
-    pub(super) fn problems(&self, request: &ConditionRequest) -> Vec<ConditionProblem> {
+    pub(super) fn problems(&self, request: &ConditionRequest) -> Vec<Problem> {
         let node = request.node.as_deref();
         // These policies move the replicas of a cordoned node.
         let strands = request.leaves && !self.drain_policy.starts_with("block-for-eviction");
@@ -84,15 +81,17 @@ impl Longhorn {
                 let message = format!(
                     "{subject} has its only healthy replica on {node}, so its data would be lost; evict that replica in Longhorn first"
                 );
-                return Some(ConditionProblem::lasting(name, message));
+                return Some(unmet(name, message));
             }
             let state = self.unhealthy_state(volume, node)?;
-            Some(ConditionProblem::new(name, format!("{subject} {state}")))
+            Some(unmet(name, format!("{subject} {state}")).transient())
         };
         self.volumes.iter().filter(|it| !is_deleted(it)).filter_map(problem).collect()
     }
 
-    fn drain_obstacles(&self, node: &str) -> Vec<DrainObstacle> {
+    /// Describes the volumes for which Longhorn would never let the drain of `node` complete. It does lift the budget of an
+    /// instance manager once each volume has a healthy replica elsewhere.
+    pub(crate) fn drain_obstacles(&self, node: &str) -> Vec<Problem> {
         let blocks = |volume: &&Json| {
             self.drain_policy == DEFAULT_DRAIN_POLICY
                 && !is_deleted(volume)
@@ -100,7 +99,7 @@ impl Longhorn {
         };
         let obstacle = |volume: &Json| {
             let volume = describe(volume);
-            DrainObstacle::new(
+            Problem::new(
                 format!(
                     "{volume} has its only healthy replica here, so Longhorn would block the drain"
                 ),
@@ -261,7 +260,7 @@ mod tests {
     fn the_only_replica_blocks_a_drain_and_a_removal_unless_longhorn_moves_it() {
         let mut single = storage("detached unknown", 1, "-w-");
         assert_eq!([blocked(&single, false), blocked(&single, true)], ["", "b"]);
-        assert!(single.drain_obstacles("b")[0].problem.contains("Longhorn would block the drain"));
+        assert!(single.drain_obstacles("b")[0].message.contains("Longhorn would block the drain"));
         assert!(single.drain_obstacles("a").is_empty());
         "block-for-eviction-if-contains-last-replica".clone_into(&mut single.drain_policy);
         assert!(single.drain_obstacles("b").is_empty() && blocked(&single, true).is_empty());

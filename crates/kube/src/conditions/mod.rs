@@ -5,12 +5,12 @@ mod ceph;
 mod listed;
 pub(crate) mod longhorn;
 
-use k3sup_rs_cluster::protocol::{ApiError, ConditionProblem, ConditionRequest, ConditionState};
+use k3sup_rs_cluster::protocol::{ApiError, ConditionRequest, ConditionState};
+use k3sup_rs_core::problem::{Check, Problem};
 use serde_json::Value as Json;
 
 use self::longhorn::Longhorn;
 use crate::discovery::{Discovery, group_path};
-use crate::health::list;
 use crate::node_metadata::node_path;
 use crate::objects::Node;
 use crate::{Client, maintenance};
@@ -29,7 +29,7 @@ pub async fn check_conditions(
         states.push(state("longhorn", "Longhorn's volumes are healthy".to_owned(), problems));
     }
     if let Some(path) = group_path(client, ceph::GROUP).await? {
-        let clusters = list::<Json>(client, &format!("{path}/cephclusters")).await;
+        let clusters = client.list_if_served::<Json>(&format!("{path}/cephclusters")).await;
         if let Some(problems) = clusters.map(|it| ceph::problems(&it, request)).transpose() {
             states.push(state("ceph", "Ceph is healthy".to_owned(), problems));
         }
@@ -46,16 +46,20 @@ pub async fn check_conditions(
     }
 }
 
+/// Returns a reason why a condition does not hold, which `maintenance_ignore` lists as `name`.
+fn unmet(name: &str, message: String) -> Problem {
+    Problem::failure(Check::Workloads, name, message)
+}
+
 fn state(
     name: &str,
     description: String,
-    problems: Result<Vec<ConditionProblem>, ApiError>,
+    problems: Result<Vec<Problem>, ApiError>,
 ) -> ConditionState {
     let problems = problems.unwrap_or_else(|error| {
-        let message = format!("cannot check that {description}: {error}");
+        let problem = unmet(name, format!("cannot check that {description}: {error}"));
         // The API server answers an invalid selector like this.
-        let is_lasting = error.is("BadRequest");
-        vec![ConditionProblem { name: name.to_owned(), message, is_lasting }]
+        vec![if error.is("BadRequest") { problem } else { problem.transient() }]
     });
     ConditionState { name: name.to_owned(), description, problems }
 }
@@ -64,6 +68,5 @@ fn state(
 /// then recovers only after its maintenance.
 async fn is_out_of_service(client: &Client, name: &str) -> Result<bool, ApiError> {
     let Some(node) = client.find::<Node>(&node_path(name)).await? else { return Ok(false) };
-    Ok(node.problem().is_some()
-        || (node.spec.unschedulable && maintenance::is_unfinished(client, name).await?))
+    Ok(node.problem().is_some() || (node.spec.unschedulable && maintenance::has_record(&node)))
 }

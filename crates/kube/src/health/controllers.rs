@@ -6,6 +6,7 @@ use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use serde_json::json;
 
 use crate::Client;
+use crate::client::unless_denied;
 use crate::objects::{Lease, age};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
@@ -37,7 +38,8 @@ pub(super) async fn denied(client: &Client) -> Result<Vec<String>, ApiError> {
             "kind": "SubjectAccessReview",
             "spec": { "user": user, "resourceAttributes": attributes },
         });
-        let answer = client.write(ApiVerb::Create, REVIEWS, &review).await?;
+        let answer = unless_denied(client.write(ApiVerb::Create, REVIEWS, &review).await)?
+            .unwrap_or_default();
         let is_denied = answer.pointer("/status/allowed").is_some_and(|it| it == false);
         Ok::<_, ApiError>(user.rsplit(':').next().filter(|_| is_denied).map(str::to_owned))
     });

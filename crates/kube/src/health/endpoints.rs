@@ -6,8 +6,8 @@ use std::time::Duration;
 use k3sup_rs_cluster::health::ObjectFault;
 use k3sup_rs_cluster::protocol::ApiError;
 
-use crate::Client;
 use crate::objects::{EndpointSlice, Pod, Service};
+use crate::{Client, ClusterObjects};
 
 const SLICES: &str = "/apis/discovery.k8s.io/v1/endpointslices\
     ?labelSelector=endpointslice.kubernetes.io%2Fmanaged-by%3Dendpointslice-controller.k8s.io";
@@ -35,12 +35,9 @@ pub(super) async fn outdated(
             break;
         }
         tokio::time::sleep(pause).await;
-        let (services, pods, slices) = futures::try_join!(
-            client.list("/api/v1/services"),
-            client.list("/api/v1/pods"),
-            client.list(SLICES)
-        )?;
-        lasting = &lasting & &differences(&services, &pods, &slices);
+        let objects = ClusterObjects::new(client);
+        let (services, pods) = futures::try_join!(objects.services(), objects.pods())?;
+        lasting = &lasting & &differences(services, pods, &client.list(SLICES).await?);
     }
     let services: BTreeSet<String> = lasting.into_iter().map(|(service, _)| service).collect();
     Ok(services.into_iter().map(ObjectFault::Endpoints).collect())

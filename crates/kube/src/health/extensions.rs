@@ -7,9 +7,10 @@ use k3sup_rs_cluster::health::ObjectFault;
 use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use serde_json::{Value as Json, json};
 
-use super::{list, named};
-use crate::Client;
-use crate::objects::{ApiService, Pod, Service, Webhook, WebhookConfiguration, age};
+use super::named;
+use crate::client::is_outage;
+use crate::objects::{ApiService, Pod, Service, Webhook, age};
+use crate::{Client, ClusterObjects};
 
 /// The timeout of a dry run, which exceeds a webhook's default timeout of ten seconds.
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(12);
@@ -17,33 +18,20 @@ const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(12);
 /// The time that a new pod gets to pull its image and become ready.
 const START_TIME: Duration = Duration::from_secs(300);
 
-/// Returns all admission webhooks, each with its configuration as `resource/name`.
-pub(crate) async fn webhooks(client: &Client) -> Result<Vec<(String, Webhook)>, ApiError> {
-    let mut webhooks = Vec::new();
-    for kind in ["mutatingwebhookconfiguration", "validatingwebhookconfiguration"] {
-        let path = format!("/apis/admissionregistration.k8s.io/v1/{kind}s");
-        for object in list::<WebhookConfiguration>(client, &path).await? {
-            let configuration = format!("{kind}/{}", object.metadata.name);
-            webhooks.extend(object.webhooks.into_iter().map(|it| (configuration.clone(), it)));
-        }
-    }
-    Ok(webhooks)
-}
-
 /// Returns the fail-closed webhooks that have no pod, or that fail in a dry run.
 pub(super) async fn dead_webhooks(
-    client: &Client,
+    objects: &ClusterObjects<'_>,
     services: &[Service],
     pods: &[Pod],
 ) -> Result<Vec<ObjectFault>, ApiError> {
-    let closed = webhooks(client).await?.into_iter().filter(|(_, it)| it.is_fail_closed());
+    let closed = objects.webhooks().await?.iter().filter(|(_, webhook)| webhook.is_fail_closed());
     let webhooks: Vec<_> = closed
-        .map(|(configuration, it)| {
-            (configuration, it.name.clone(), missing_backend(&it, services, pods))
+        .map(|(configuration, webhook)| {
+            (configuration.clone(), webhook.name.clone(), missing_backend(webhook, services, pods))
         })
         .collect();
     let needs_call = webhooks.iter().any(|(.., reason)| reason.is_none());
-    let errors = if needs_call { dry_runs(client).await } else { Vec::new() };
+    let errors = if needs_call { dry_runs(objects.client).await } else { Vec::new() };
     let mut faults = Vec::new();
     for (configuration, name, reason) in webhooks {
         // The API server names the webhook only in the text of its error.
@@ -54,7 +42,7 @@ pub(super) async fn dead_webhooks(
             faults.push(ObjectFault::Webhook { configuration, name, reason });
         }
     }
-    match errors.into_iter().find(|error| error.reason.is_none()) {
+    match errors.into_iter().find(is_outage) {
         Some(error) if faults.is_empty() => Err(error),
         _ => Ok(faults),
     }
@@ -100,11 +88,11 @@ async fn dry_run(client: &Client, api: &str, resource: &str, object: Json) -> Op
 }
 
 pub(super) async fn unavailable_apis(
-    client: &Client,
+    objects: &ClusterObjects<'_>,
     services: &[Service],
     pods: &[Pod],
 ) -> Result<Vec<ObjectFault>, ApiError> {
-    let apis = list::<ApiService>(client, "/apis/apiregistration.k8s.io/v1/apiservices").await?;
+    let apis = objects.api_services().await?;
     Ok(apis.iter().filter_map(|api| unavailable_api(api, services, pods)).collect())
 }
 

@@ -72,7 +72,7 @@ pub(crate) async fn silent_nodes(
     client: &Client,
     silence: Silence,
 ) -> Result<Vec<String>, ApiError> {
-    let leases = super::list::<NodeLease>(client, LEASES).await?;
+    let leases = client.list_if_served::<NodeLease>(LEASES).await?;
     Ok(leases.into_iter().filter(|it| it.shows(silence)).map(|it| it.metadata.name).collect())
 }
 
@@ -86,7 +86,7 @@ pub(crate) async fn serving_silent(
     if nodes.is_empty() {
         return Ok(nodes);
     }
-    let (slices, mut serving) = (super::list::<Json>(client, SLICES).await?, Vec::new());
+    let (slices, mut serving) = (client.list_if_served::<Json>(SLICES).await?, Vec::new());
     for node in nodes {
         let endpoints = endpoints_on(&slices, &node);
         let results = join_all(endpoints.iter().map(|ports| accepts_any(ports))).await;

@@ -8,7 +8,6 @@ use std::net::IpAddr;
 use k3sup_rs_cluster::health::{HostPort, NodeState, ObjectFault, StartFailureCause};
 use k3sup_rs_cluster::protocol::ApiError;
 
-use super::list;
 use crate::Client;
 use crate::objects::{ContainerStatus, Event, NetworkPolicy, Pod};
 
@@ -87,7 +86,7 @@ pub(super) async fn start_failures(
     if pods.iter().any(may_lack_sandbox) {
         for reason in FAILURE_EVENTS.into_iter().chain(PROGRESS_EVENTS) {
             let path = format!("/api/v1/events?fieldSelector=reason%3D{reason}");
-            events.extend(list::<Event>(client, &path).await?);
+            events.extend(client.list::<Event>(&path).await?);
         }
     }
     Ok(pods.iter().filter_map(|pod| start_failure(pod, &events)).collect())

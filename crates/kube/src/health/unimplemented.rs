@@ -5,8 +5,8 @@ use std::time::Duration;
 use k3sup_rs_cluster::health::ObjectFault;
 use k3sup_rs_cluster::protocol::ApiError;
 
-use super::list;
-use crate::Client;
+use crate::ClusterObjects;
+
 use crate::objects::{Claim, PersistentVolume, Pod, Service, StorageClass};
 use crate::workloads::{deleted_claims, taken_volumes};
 
@@ -26,19 +26,18 @@ pub(super) fn load_balancers(services: &[Service]) -> Vec<ObjectFault> {
     pending.map(|it| ObjectFault::LoadBalancer(it.metadata.qualified_name())).collect()
 }
 
-pub(super) async fn claims(client: &Client, pods: &[Pod]) -> Result<Vec<ObjectFault>, ApiError> {
-    let (claims, classes, volumes) = futures::try_join!(
-        list::<Claim>(client, "/api/v1/persistentvolumeclaims"),
-        list::<StorageClass>(client, "/apis/storage.k8s.io/v1/storageclasses"),
-        list::<PersistentVolume>(client, "/api/v1/persistentvolumes"),
-    )?;
-    let unserved = claims
-        .iter()
-        .filter(|claim| is_unserved(claim, &classes) && !may_bind_soon(claim, &volumes));
-    let deleted = deleted_claims::find(&claims, pods).into_iter().map(ObjectFault::DeletedClaim);
+pub(super) async fn claims(
+    objects: &ClusterObjects<'_>,
+    pods: &[Pod],
+) -> Result<Vec<ObjectFault>, ApiError> {
+    let (claims, classes, volumes) =
+        futures::try_join!(objects.claims(), objects.storage_classes(), objects.volumes())?;
+    let unserved =
+        claims.iter().filter(|claim| is_unserved(claim, classes) && !may_bind_soon(claim, volumes));
+    let deleted = deleted_claims::find(claims, pods).into_iter().map(ObjectFault::DeletedClaim);
     let faults = unserved.map(|claim| {
-        let taken = taken_volumes::find(claim, &volumes, pods);
-        taken.map_or_else(|| describe(claim, &volumes), ObjectFault::TakenVolume)
+        let taken = taken_volumes::find(claim, volumes, pods);
+        taken.map_or_else(|| describe(claim, volumes), ObjectFault::TakenVolume)
     });
     Ok(faults.chain(deleted).collect())
 }

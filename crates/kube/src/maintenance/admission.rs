@@ -2,23 +2,18 @@
 //!
 //! Running pods outlive a dead webhook, a stricter Pod Security level, or a deleted service account or key.
 
-use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
-
-use futures::future::join_all;
-use k3sup_rs_cluster::protocol::{ApiError, DrainObstacle};
+use futures::future::try_join_all;
+use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::problem::Problem;
 use serde_json::{Value as Json, json};
 
 use super::planning::Surroundings;
 use super::recovery::Workload;
 use super::references;
-use crate::client::POLL_INTERVAL;
+use crate::client::is_outage;
 use crate::json::{items, text};
 use crate::workloads::replacements::admit;
 use crate::{Client, quantity};
-
-/// The time that a webhook gets to come back, for example after the drain of another node.
-const RECOVERY_TIME: Duration = Duration::from_secs(20);
 
 /// How an error of the dry run bears on the controller's own request after the eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,57 +26,59 @@ enum Outlook {
     Fails,
 }
 
-/// Describes the workloads that remain unable to create a pod. The denial of a policy counts
-/// only for the `strict` ones, by their UIDs.
-pub(super) async fn rejections(
-    client: &Client,
-    surroundings: &Surroundings,
-    strict: &BTreeSet<String>,
-) -> Vec<DrainObstacle> {
-    let (workloads, deadline) = (surroundings.workloads(), Instant::now() + RECOVERY_TIME);
-    loop {
-        let rejections = workloads
-            .iter()
-            .map(|it| rejection(client, surroundings, it, strict.contains(&it.uid)));
-        let rejections: Vec<_> = join_all(rejections).await.into_iter().flatten().collect();
-        let may_recover = rejections.iter().all(|(outlook, _)| *outlook == Outlook::Unanswered);
-        if rejections.is_empty() || !may_recover || Instant::now() >= deadline {
-            return rejections.into_iter().map(|(_, obstacle)| obstacle).collect();
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+/// What the API server says about the next pod of a workload.
+pub(super) struct Admission {
+    pub(super) workload: Workload,
+    pub(super) rejection: Option<ApiError>,
+    /// The first object or key that the pod needs, and that does not exist.
+    pub(super) missing: Option<String>,
 }
 
-async fn rejection(
-    client: &Client,
-    surroundings: &Surroundings,
-    workload: &Workload,
-    is_strict: bool,
-) -> Option<(Outlook, DrainObstacle)> {
-    let pod = new_pod(surroundings.controllers.get(&workload.uid)?)?;
-    let error = admit(client, &workload.namespace, &pod).await.err();
-    let name = &workload.name;
-    let obstacle = |reason: String, step: String| {
-        DrainObstacle::new(format!("{name} could not replace an evicted pod: {reason}"), step)
-    };
-    let correction = format!("correct {name}, or the policy or quota that rejects its pods");
-    Some(match error.map(|it| (outlook(&it), it.message)) {
-        Some((Outlook::Unanswered, message)) => {
-            (Outlook::Unanswered, obstacle(message, "repair or delete that webhook".to_owned()))
-        }
-        Some((Outlook::Fails, message)) => (Outlook::Fails, obstacle(message, correction)),
-        Some((Outlook::Doubtful, message)) if is_strict => {
-            let effect = format!("evict {name} if the policy exempts controllers");
-            (Outlook::Doubtful, obstacle(message, correction).or_force(effect))
-        }
-        _ => {
-            let reason = references::missing(client, &workload.namespace, pod.get("spec")?).await?;
-            (
-                Outlook::Fails,
-                obstacle(reason, format!("create the object or key that {name} lacks")),
-            )
-        }
-    })
+impl Admission {
+    /// Tries the next pod of each of the workloads whose template shows it. This changes nothing.
+    pub(super) async fn read_all(
+        client: &Client,
+        around: &Surroundings,
+    ) -> Result<Vec<Self>, ApiError> {
+        let reads = around.workloads().into_iter().filter_map(|workload| {
+            let pod = new_pod(around.controllers.get(&workload.uid)?)?;
+            Some(Self::read(client, workload, pod))
+        });
+        try_join_all(reads.collect::<Vec<_>>()).await
+    }
+
+    async fn read(client: &Client, workload: Workload, pod: Json) -> Result<Self, ApiError> {
+        let namespace = &workload.name.namespace;
+        let rejection = match admit(client, namespace, &pod).await {
+            Err(error) if is_outage(&error) => return Err(error),
+            result => result.err(),
+        };
+        let missing =
+            references::missing(client, namespace, pod.get("spec").unwrap_or(&Json::Null)).await?;
+        Ok(Self { workload, rejection, missing })
+    }
+
+    /// Describes why the workload could not create the pod. The denial of a policy counts only if `is_strict`.
+    pub(super) fn problem(&self, is_strict: bool) -> Option<Problem> {
+        let name = &self.workload.name;
+        let problem = |reason: &str, step: String| {
+            Problem::new(format!("{name} could not replace an evicted pod: {reason}"), step)
+                .about(name.clone())
+        };
+        let correction = format!("correct {name}, or the policy or quota that rejects its pods");
+        Some(match self.rejection.as_ref().map(|error| (outlook(error), &error.message)) {
+            Some((Outlook::Unanswered, message)) => {
+                problem(message, "repair or delete that webhook".to_owned()).transient()
+            }
+            Some((Outlook::Fails, message)) => problem(message, correction),
+            Some((Outlook::Doubtful, message)) if is_strict => problem(message, correction)
+                .or_force(format!("evict {name} if the policy exempts controllers")),
+            _ => problem(
+                self.missing.as_ref()?,
+                format!("create the object or key that {name} lacks"),
+            ),
+        })
+    }
 }
 
 /// Returns the pod that `controller` would create, unless it wants none.
@@ -194,7 +191,7 @@ mod tests {
                 "ValidatingAdmissionPolicy 'a' with binding 'b' denied request: no",
                 Doubtful,
             ),
-            ("InternalError", "etcdserver: leader changed", Passes),
+            ("NotFound", "namespaces \"shop\" not found", Passes),
         ] {
             let error = ApiError { reason: Some(reason.to_owned()), message: message.to_owned() };
             assert_eq!(outlook(&error), expected, "{message}");

@@ -12,9 +12,8 @@ use serde_json::json;
 use super::Record;
 use crate::health::heartbeats::{Silence, silent_nodes};
 use crate::objects::{Node, PersistentVolume, Pod};
-use crate::watch::PODS;
 use crate::workloads::placement::{fits_without_cordon, volumes_of};
-use crate::{Client, escape};
+use crate::{Client, ClusterObjects};
 
 const BINDINGS_AT_ONCE: usize = 16;
 
@@ -82,12 +81,9 @@ fn assign<'a>(
 
 /// Binds the replacements, which must precede the end of the cordons. The scheduler places the others.
 pub(super) async fn return_pods(client: &Client, nodes: &[Node]) -> Result<(), ApiError> {
-    let (pods, volumes, late) = futures::try_join!(
-        client.list(PODS),
-        client.list("/api/v1/persistentvolumes"),
-        silent_nodes(client, Silence::Late)
-    )?;
-    for batch in assign(&running(nodes, &late), &pods, &volumes).chunks(BINDINGS_AT_ONCE) {
+    let (objects, late) = (ClusterObjects::new(client), silent_nodes(client, Silence::Late).await?);
+    let (pods, volumes) = futures::try_join!(objects.pods(), objects.volumes())?;
+    for batch in assign(&running(nodes, &late), pods, volumes).chunks(BINDINGS_AT_ONCE) {
         // Another server may have bound the pod already.
         drop(join_all(batch.iter().map(|(pod, node)| bind(client, pod, node))).await);
     }
@@ -95,15 +91,13 @@ pub(super) async fn return_pods(client: &Client, nodes: &[Node]) -> Result<(), A
 }
 
 async fn bind(client: &Client, pod: &Pod, node: &Node) -> Result<(), ApiError> {
-    let (namespace, name) = (&pod.metadata.namespace, &pod.metadata.name);
     let binding = json!({
         "apiVersion": "v1",
         "kind": "Binding",
-        "metadata": { "name": name, "uid": pod.metadata.uid },
+        "metadata": { "name": pod.metadata.name, "uid": pod.metadata.uid },
         "target": { "kind": "Node", "name": node.metadata.name },
     });
-    let path = format!("/api/v1/namespaces/{}/pods/{}/binding", escape(namespace), escape(name));
-    client.write(ApiVerb::Create, &path, &binding).await.map(drop)
+    client.write(ApiVerb::Create, &format!("{}/binding", pod.path()), &binding).await.map(drop)
 }
 
 #[cfg(test)]

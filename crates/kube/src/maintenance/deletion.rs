@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::object_ref::ObjectRef;
 use serde::Deserialize as _;
 use serde_json::Value as Json;
 use tokio::time::{Instant, timeout_at};
@@ -14,11 +15,11 @@ use super::planning::Surroundings;
 use super::recovery::Workload;
 use super::{admission, takes_pods};
 use crate::Client;
-use crate::client::retry;
+use crate::client::{is_outage, retry};
 use crate::objects::{Controller, Pod};
 use crate::workloads::placement::{fits_without_cordon, other_place_for_data};
 use crate::workloads::replacements::{admit, admit_copy};
-use crate::workloads::{deleted_claims, list_controllers, name_of};
+use crate::workloads::{deleted_claims, name_of};
 
 /// The time for all dry runs. It exceeds a webhook's default timeout, but the cluster may be running on a battery.
 const ADMISSION_TIME: Duration = Duration::from_secs(12);
@@ -40,9 +41,10 @@ pub(super) async fn irreplaceable(
     surroundings: &Surroundings,
     deletion: Deletion,
 ) -> Result<BTreeMap<String, String>, ApiError> {
-    let sets = retry(|| list_controllers(client, "StatefulSet")).await?;
+    let sets: Vec<Controller> =
+        retry(|| client.list_if_served("/apis/apps/v1/statefulsets")).await?;
     let deadline = Instant::now() + ADMISSION_TIME;
-    let samples: BTreeMap<String, &Pod> =
+    let samples: BTreeMap<ObjectRef, &Pod> =
         surroundings.pods.iter().filter_map(|pod| Some((name_of(pod)?, pod))).collect();
     let mut tests = Vec::new();
     for (workload, pod) in samples {
@@ -52,7 +54,7 @@ pub(super) async fn irreplaceable(
     }
     let results: Vec<_> =
         futures::stream::iter(tests).buffer_unordered(DRY_RUNS_AT_ONCE).collect().await;
-    let rejections: BTreeMap<String, String> = results.into_iter().flatten().collect();
+    let rejections: BTreeMap<ObjectRef, String> = results.into_iter().flatten().collect();
     let describe = |pod: &Pod| {
         let reason = data_obstacle(surroundings, pod)
             .or_else(|| controller_obstacle(pod, &sets, deletion).map(str::to_owned))
@@ -72,6 +74,9 @@ async fn admission_obstacle(
     match timeout_at(deadline, admit_replacement(client, pod)).await {
         Ok(Ok(next)) => (deletion == Deletion::AllAtOnce && has_other_resources(pod, &next))
             .then(|| "a replacement would get other requests or limits".to_owned()),
+        Ok(Err(error)) if is_outage(&error) => {
+            Some(format!("it is unknown whether the API admits a replacement ({error})"))
+        }
         Ok(Err(error)) => admission::is_rejection(&error)
             .then(|| format!("the API rejects a replacement ({})", error.message)),
         Err(_) => Some("the API has not confirmed in time that it admits a replacement".to_owned()),

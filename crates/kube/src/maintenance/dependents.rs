@@ -2,67 +2,51 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_cluster::protocol::ApiError;
-use serde::Deserialize as _;
-use serde_json::Value as Json;
+use k3sup_rs_core::observed::ReadError;
 
 use super::planning::Surroundings;
-use crate::Client;
-use crate::json::{items, text};
-use crate::node_metadata::{node_path, owned_labels};
+use crate::ClusterObjects;
+use crate::node_metadata::owned_labels;
 use crate::objects::{Labels, Node, Pod, Service};
 use crate::workloads::name_of;
 use crate::workloads::placement::selects;
 
-/// Describes the Services that clients reach at an address of `node`.
+/// Describes the Services that clients reach at an address of the node `name`.
 pub(super) async fn services(
-    client: &Client,
+    objects: &ClusterObjects<'_>,
     surroundings: &Surroundings,
-    node: &str,
-) -> Result<Vec<String>, ApiError> {
-    let mut services: Vec<Json> = client.list("/api/v1/services").await?;
-    services.retain(|it| !items(it, "/spec/externalIPs").is_empty() || is_local(it));
-    if services.is_empty() {
-        return Ok(Vec::new());
-    }
-    let object: Json = client.get(&node_path(node)).await?;
-    let pods = surroundings.moving_pods(node);
-    let external = services.iter().filter_map(|it| describe_service(it, &object));
-    let local = services.iter().filter_map(|it| describe_local_service(it, &object, &pods));
+    name: &str,
+) -> Result<Vec<String>, ReadError> {
+    let Some(node) = surroundings.node(name) else { return Ok(Vec::new()) };
+    let (services, pods) = (objects.services().await?, surroundings.moving_pods(name));
+    let external = services.iter().filter_map(|service| describe_service(service, node));
+    let local = services.iter().filter_map(|service| describe_local_service(service, node, &pods));
     Ok(external.chain(local).collect())
 }
 
-fn is_local(service: &Json) -> bool {
-    text(service, "/spec/externalTrafficPolicy") == "Local"
-}
-
-fn addresses(node: &Json) -> impl Iterator<Item = &str> {
-    items(node, "/status/addresses").iter().map(|it| text(it, "/address"))
-}
-
-fn describe_service(service: &Json, node: &Json) -> Option<String> {
-    let address = addresses(node)
-        .find(|own| items(service, "/spec/externalIPs").iter().any(|it| it == own))?;
+fn describe_service(service: &Service, node: &Node) -> Option<String> {
+    let address = service
+        .spec
+        .external_ips
+        .iter()
+        .find(|address| node.addresses().any(|own| own == *address))?;
     Some(format!(
-        "the Service {}/{} does not answer at {address} without {}; give it another address in `externalIPs`",
-        text(service, "/metadata/namespace"),
-        text(service, "/metadata/name"),
-        text(node, "/metadata/name"),
+        "the Service {} does not answer at {address} without {}; give it another address in `externalIPs`",
+        service.metadata.qualified_name(),
+        node.metadata.name,
     ))
 }
 
 /// Describes a Service that answers on `node` only through the `moving` pods. A load balancer's address that
 /// is not the node's own follows them.
-fn describe_local_service(service: &Json, node: &Json, moving: &[&Pod]) -> Option<String> {
-    let mut ingress = items(service, "/status/loadBalancer/ingress").iter();
-    let uses_node = text(service, "/spec/type") == "NodePort"
-        || ingress.any(|it| addresses(node).any(|own| own == text(it, "/ip")));
-    let service = Service::deserialize(service).ok().filter(|_| uses_node && is_local(service))?;
-    moving.iter().any(|pod| service.selects(pod)).then(|| {
+fn describe_local_service(service: &Service, node: &Node, moving: &[&Pod]) -> Option<String> {
+    let is_local = service.spec.external_traffic_policy == "Local"
+        && node.addresses().any(|address| service.uses_node_address(address));
+    (is_local && moving.iter().any(|pod| service.selects(pod))).then(|| {
         format!(
             "the Service {} has `externalTrafficPolicy: Local`, so it stops answering at the address of {} when its pods move away",
             service.metadata.qualified_name(),
-            text(node, "/metadata/name"),
+            node.metadata.name,
         )
     })
 }
@@ -91,12 +75,12 @@ impl Surroundings {
     /// Returns the labels of the node `name` without which a workload selects no node, by the workload.
     /// Those from the inventory are left out, because a new node gets them again.
     pub(super) fn needed_labels(&self, name: &str) -> BTreeMap<String, Labels> {
-        let own = self.nodes.iter().find(|it| it.metadata.name == name);
+        let own = self.node(name);
         let describe = |pod: &Pod| {
             let mut selected = self.nodes.iter().filter(|it| selects(pod, it));
             let is_confined = selected.all(|it| it.metadata.name == name);
             let labels = selected_labels(pod, own.filter(|it| is_confined && selects(pod, it))?);
-            Some((name_of(pod).filter(|_| !labels.is_empty())?, labels))
+            Some((name_of(pod).filter(|_| !labels.is_empty())?.into(), labels))
         };
         self.pods.iter().filter_map(describe).collect()
     }
@@ -136,15 +120,15 @@ mod tests {
 
     #[test]
     fn a_service_depends_only_on_the_node_whose_address_it_has() {
-        let service = json!({ "spec": { "externalIPs": ["192.0.2.2"] } });
-        let node = |address| json!({ "status": { "addresses": [{ "address": address }] } });
+        let service = parse(json!({ "spec": { "externalIPs": ["192.0.2.2"] } }));
+        let node = |address| parse(json!({ "status": { "addresses": [{ "address": address }] } }));
         assert!(describe_service(&service, &node("192.0.2.2")).unwrap().contains("at 192.0.2.2"));
         assert_eq!(describe_service(&service, &node("192.0.2.3")), None);
     }
 
     #[test]
     fn a_local_service_depends_on_the_node_unless_its_address_follows_the_pods() {
-        let node = json!({ "status": { "addresses": [{ "address": "192.0.2.2" }] } });
+        let node = parse(json!({ "status": { "addresses": [{ "address": "192.0.2.2" }] } }));
         let web = pod("web-1", "a", Some("ReplicaSet"));
         for (kind, policy, app, address, expected) in [
             ("NodePort", "Local", "web", "", true),
@@ -158,7 +142,7 @@ mod tests {
                 "spec": { "type": kind, "externalTrafficPolicy": policy, "selector": { "app": app } },
                 "status": { "loadBalancer": { "ingress": [{ "ip": address }] } },
             });
-            let warning = describe_local_service(&service, &node, &[&web]);
+            let warning = describe_local_service(&parse(service.clone()), &node, &[&web]);
             assert_eq!(warning.is_some(), expected, "{service}");
         }
     }

@@ -6,13 +6,17 @@ use std::time::{Duration, Instant};
 use k3sup_rs_cluster::protocol::{ApiError, ApiVerb, DrainOptions};
 use serde_json::{Value as Json, json};
 
-use super::planning::{blocking_budgets, disruption_budgets, pods_in, pods_on};
+use super::budgets::blocking_budgets;
+use super::planning::{pods_in, pods_on};
 use super::recovery::{self, Workload};
-use crate::client::{FAILOVER_TIME, POLL_INTERVAL, is_transient};
+use crate::client::{
+    FAILOVER_TIME, POLL_INTERVAL, is_transient, optional_detail, retry, unless_denied,
+};
+use crate::cluster_objects::PODS;
 use crate::objects::Pod;
-use crate::watch::{PODS, Watch};
-use crate::workloads::{WARNINGS, problems};
-use crate::{Client, controller_probe, escape};
+use crate::watch::Watch;
+use crate::workloads::problems;
+use crate::{Client, ClusterObjects, controller_probe};
 
 const CONTROLLER_LEASE: &str =
     "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager";
@@ -166,7 +170,7 @@ async fn evict_once(
         .iter()
         .filter(|workload| workload.ready > 1 && running.iter().any(|pod| workload.owns(pod)));
     let neighbours =
-        pods_in(client, at_risk.map(|workload| workload.namespace.as_str()).collect()).await?;
+        pods_in(client, at_risk.map(|workload| workload.name.namespace.as_str()).collect()).await?;
     for pod in next_evictions(&running, protection, &neighbours) {
         try_to_evict(client, pod, options.grace_period).await?;
     }
@@ -215,7 +219,7 @@ pub(super) async fn try_to_evict(
 
 async fn evict(client: &Client, pod: &Pod, grace_period: Option<u64>) -> Result<(), ApiError> {
     let (namespace, name) = (&pod.metadata.namespace, &pod.metadata.name);
-    let path = format!("/api/v1/namespaces/{namespace}/pods/{}/eviction", escape(name));
+    let path = format!("{}/eviction", pod.path());
     let eviction = |version: &str| {
         json!({
             "apiVersion": version,
@@ -249,12 +253,12 @@ async fn timeout_error(
                 .to_owned(),
         );
     }
-    parts
-        .extend(blocking_budgets(&disruption_budgets(client).await.unwrap_or_default(), remaining));
-    let events = client.list(WARNINGS).await.unwrap_or_default();
+    let objects = ClusterObjects::new(client);
+    parts.extend(blocking_budgets(optional_detail(objects.budgets().await), remaining));
+    let events = optional_detail(objects.warnings().await);
     parts.extend(protection.held(remaining, neighbours).map(|workload| {
         let unready = neighbours.iter().filter(|pod| workload.owns(pod) && !pod.is_ready());
-        let problem = unready.map(|pod| problems::explain(pod, &[], &events)).max();
+        let problem = unready.map(|pod| problems::explain(pod, &[], events)).max();
         let reason = problem.as_ref().map_or("there is none", |(_, reason)| reason);
         let advice = if workload.scheduling_problem(neighbours).is_some() {
             "remove what keeps it from the other nodes, or pass `--drain-force` to interrupt it"
@@ -272,13 +276,15 @@ async fn timeout_error(
 /// Waits until the control plane is at work. Its leaders may have been on the server that was restarted
 /// last, and without them, evicted pods are not replaced, and Services keep sending traffic to them.
 pub(super) async fn wait_for_controllers(client: &Client, node: &str) -> Result<(), ApiError> {
-    match controller_probe::fault(client, Some(node), FAILOVER_TIME).await {
-        Ok(None) => Ok(()),
-        Ok(Some(fault)) => Err(ApiError::other(format!(
+    let probe = || async {
+        unless_denied(controller_probe::fault(client, Some(node), FAILOVER_TIME).await)
+    };
+    match retry(probe).await? {
+        Some(None) => Ok(()),
+        Some(Some(fault)) => Err(ApiError::other(format!(
             "evicted pods would not be replaced: {fault}. Run `k3sup-rs doctor`"
         ))),
-        // A policy may forbid the probe, but not the user's pods.
-        Err(_) => wait_for_leader(client).await,
+        None => wait_for_leader(client).await,
     }
 }
 

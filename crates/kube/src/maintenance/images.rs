@@ -6,13 +6,16 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::ApiVerb;
+use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::{Value as Json, json};
 
 use super::recovery::Workload;
+use crate::client::{retry, unless_denied};
+use crate::discovery::pods_path;
 use crate::json::items;
 use crate::objects::{Node, Pod, PodSpec, StateReason};
-use crate::{Client, escape, pod_probe};
+use crate::workloads::replacements::admit;
+use crate::{Client, pod_probe};
 
 /// The time after which a pull that has not failed counts as working.
 const PULL_TIME: Duration = Duration::from_secs(45);
@@ -36,24 +39,32 @@ fn pulling_node<'a>(pod: &PodSpec, places: &[&'a Node]) -> Option<&'a Node> {
 }
 
 /// Returns one of `places` that does not get the images in the `controller` of `workload`, and the reason.
-/// A probe that cannot run shows no problem.
+/// A probe that is not admitted shows no problem.
 pub(super) async fn problem<'a>(
     client: &Client,
     workload: &Workload,
     controller: &Json,
     places: &[&'a Node],
-) -> Option<(&'a str, String)> {
-    let template = controller.pointer("/spec/template")?;
-    let pods = format!("/api/v1/namespaces/{}/pods", escape(&workload.namespace));
-    let name = format!("k3sup-rs-probe-{}", workload.uid);
-    let path = format!("{pods}/{name}");
-    client.delete(&path).await.ok()?;
+) -> Result<Option<(&'a str, String)>, ApiError> {
+    let Some((template, first)) = controller.pointer("/spec/template").zip(places.first()) else {
+        return Ok(None);
+    };
+    let (namespace, name) = (&workload.name.namespace, format!("k3sup-rs-probe-{}", workload.uid));
     // Admission may change the images or their pull policy, as `AlwaysPullImages` does.
-    let (dry_run, first) = (format!("{pods}?dryRun=All"), &places.first()?.metadata.name);
-    let admitted = client.write(ApiVerb::Create, &dry_run, &manifest(&name, first, template)).await;
-    let admitted: Pod = serde_json::from_value(admitted.ok()?).ok()?;
-    let node = &pulling_node(&admitted.spec, places)?.metadata.name;
-    Some((node, pull_failure(client, &workload.namespace, &workload.uid, node, template).await?))
+    let dry_run = || async {
+        unless_denied(client.delete(&format!("{}/{name}", pods_path(namespace))).await)?;
+        unless_denied(
+            admit(client, namespace, &manifest(&name, &first.metadata.name, template)).await,
+        )
+    };
+    let admitted = retry(dry_run).await?.and_then(|pod| serde_json::from_value::<Pod>(pod).ok());
+    let Some(node) = admitted.and_then(|pod| pulling_node(&pod.spec, places)) else {
+        return Ok(None);
+    };
+    let node = node.metadata.name.as_str();
+    Ok(pull_failure(client, namespace, &workload.uid, node, template)
+        .await?
+        .map(|reason| (node, reason)))
 }
 
 /// Returns the reason for which `node` does not get the images of `template`, which may also be a pod. The
@@ -64,7 +75,7 @@ pub(crate) async fn pull_failure(
     uid: &str,
     node: &str,
     template: &Json,
-) -> Option<String> {
+) -> Result<Option<String>, ApiError> {
     let (started_at, mut first_failure) = (Instant::now(), None);
     let judge = |probe: &Pod| {
         let states = || probe.containers().map(|it| it.state.stopped());
@@ -79,7 +90,7 @@ pub(crate) async fn pull_failure(
         (!is_pulling || probe.has_finished() || started_at.elapsed() >= PULL_TIME).then_some(None)
     };
     let probe = manifest(&format!("k3sup-rs-probe-{uid}"), node, template);
-    pod_probe::observe(client, namespace, &probe, judge).await?
+    Ok(pod_probe::observe(client, namespace, &probe, judge).await?.flatten())
 }
 
 fn manifest(name: &str, node: &str, template: &Json) -> Json {

@@ -2,14 +2,18 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::{ApiError, DrainObstacle, DrainOptions};
+use k3sup_rs_cluster::protocol::{ApiError, DrainOptions};
+use k3sup_rs_core::problem::Problem;
 use serde_json::Value as Json;
 
 use super::planning::movable_pods;
+use crate::Client;
 use crate::client::retry;
+use crate::cluster_objects::PODS;
+use crate::discovery::object_path;
+use crate::json::{items, text};
 use crate::objects::Pod;
-use crate::watch::{PODS, Watch};
-use crate::{Client, escape};
+use crate::watch::Watch;
 
 /// Kubernetes' default for `backoffLimit`.
 const BACKOFF_LIMIT: u64 = 6;
@@ -17,31 +21,16 @@ const BACKOFF_LIMIT: u64 = 6;
 /// Returns whether one more failed pod ends `job`. An evicted pod counts as failed, unless a policy ignores it.
 fn is_on_last_attempt(job: &Json) -> bool {
     let number = |pointer| job.pointer(pointer).and_then(Json::as_u64);
-    let rules = job.pointer("/spec/podFailurePolicy/rules").and_then(Json::as_array);
-    let ignores_evictions = rules.into_iter().flatten().any(|rule| {
-        let conditions = rule.get("onPodConditions").and_then(Json::as_array);
-        rule.get("action").is_some_and(|it| it == "Ignore")
-            && conditions
-                .into_iter()
-                .flatten()
-                .any(|it| it.get("type").is_some_and(|it| it == "DisruptionTarget"))
+    let ignores_evictions = items(job, "/spec/podFailurePolicy/rules").iter().any(|rule| {
+        text(rule, "/action") == "Ignore"
+            && items(rule, "/onPodConditions")
+                .iter()
+                .any(|condition| text(condition, "/type") == "DisruptionTarget")
     });
     let limit = number("/spec/backoffLimit").unwrap_or(BACKOFF_LIMIT);
     let has_no_retry = number("/status/failed").unwrap_or(0) >= limit
         || number("/spec/backoffLimitPerIndex") == Some(0);
     !ignores_evictions && has_no_retry
-}
-
-/// Returns the Jobs, as `namespace/name`, that the drain would fail. `--drain-force` accepts that.
-pub(super) async fn endangered(
-    client: &Client,
-    node: &str,
-    drain: &DrainOptions,
-) -> Result<Vec<String>, ApiError> {
-    if drain.force {
-        return Ok(Vec::new());
-    }
-    on_last_attempt(client, &movable_pods(client, node, &drain.selector).await?).await
 }
 
 /// Returns the Jobs, as `namespace/name`, that fail for good if `pods` end.
@@ -57,7 +46,7 @@ pub(super) async fn on_last_attempt(
             continue;
         };
         let (namespace, name) = (&pod.metadata.namespace, &owner.name);
-        let path = format!("/apis/batch/v1/namespaces/{}/jobs/{}", escape(namespace), escape(name));
+        let path = object_path("batch/v1", "Job", namespace, name);
         if client.find(&path).await?.is_some_and(|job| is_on_last_attempt(&job)) {
             jobs.push(format!("{namespace}/{name}"));
         }
@@ -66,22 +55,25 @@ pub(super) async fn on_last_attempt(
     Ok(jobs)
 }
 
-/// Waits until no Job is [`endangered`]. The inner error describes those that still are.
+/// Waits until the drain would fail no Job. The inner error describes those that it still would.
 pub(super) async fn wait(
     client: &Client,
     node: &str,
     drain: &DrainOptions,
-) -> Result<Result<(), DrainObstacle>, ApiError> {
+) -> Result<Result<(), Problem>, ApiError> {
     let (started_at, mut pods) = (Instant::now(), None);
     loop {
-        let jobs = retry(|| endangered(client, node, drain)).await?;
+        let endangered = || async {
+            on_last_attempt(client, &movable_pods(client, node, &drain.selector).await?).await
+        };
+        let jobs = retry(endangered).await?;
         if jobs.is_empty() {
             return Ok(Ok(()));
         }
         if started_at.elapsed() >= Duration::from_millis(drain.timeout_ms) {
             let problem =
                 format!("the Job {} is still running, and would not be retried", jobs.join(", "));
-            return Ok(Err(DrainObstacle::new(problem, "let it finish").or_force("end it")));
+            return Ok(Err(Problem::new(problem, "let it finish").or_force("end it")));
         }
         match &mut pods {
             None => pods = Some(Watch::start(client, PODS).await),

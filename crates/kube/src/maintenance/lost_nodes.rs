@@ -3,10 +3,11 @@
 use k3sup_rs_cluster::protocol::ApiError;
 
 use super::planning::pods_on;
+use crate::Client;
 use crate::client::retry;
+use crate::cluster_objects::NODES;
 use crate::objects::{HostPath, Node, Pod, PodVolume, Taint};
 use crate::workloads::placement::tolerates;
-use crate::{Client, escape};
 
 /// Deletes the stateless pods of the Nodes that have one of `names_and_addresses`, and returns their names.
 ///
@@ -17,7 +18,7 @@ pub async fn vacate_lost_nodes(
     names_and_addresses: &[String],
 ) -> Result<Option<Vec<String>>, ApiError> {
     let mut pods = Vec::new();
-    for node in retry(|| client.list::<Node>("/api/v1/nodes")).await? {
+    for node in retry(|| client.list::<Node>(NODES)).await? {
         let name = &node.metadata.name;
         if names_and_addresses.iter().any(|it| it == name || node.internal_ip() == Some(it)) {
             let on_node = retry(|| pods_on(client, name, "")).await?;
@@ -27,9 +28,7 @@ pub async fn vacate_lost_nodes(
             pods.extend(on_node.into_iter().filter(is_movable));
         }
     }
-    for Pod { metadata, .. } in &pods {
-        let (namespace, name) = (escape(&metadata.namespace), escape(&metadata.name));
-        let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
+    for path in pods.iter().map(Pod::path) {
         retry(|| client.delete(&path)).await?;
     }
     Ok(Some(pods.iter().map(|pod| pod.metadata.qualified_name()).collect()))

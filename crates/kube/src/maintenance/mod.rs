@@ -7,9 +7,11 @@
 
 pub(crate) mod admission;
 mod binding;
+mod budgets;
 mod deletion;
 mod dependents;
 mod drain;
+mod guards;
 mod images;
 mod jobs;
 mod lost_nodes;
@@ -30,24 +32,27 @@ use std::time::Duration;
 use k3sup_rs_cluster::protocol::{
     ApiError, DrainObstacles, DrainOptions, Maintenance, MaintenancePlan,
 };
+use k3sup_rs_core::problem::Problem;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
+pub use self::budgets::lasting_budgets;
 use self::drain::Protection;
+use self::guards::Stage;
 pub(crate) use self::images::pull_failure;
 pub use self::lost_nodes::vacate_lost_nodes;
 use self::planning::Surroundings;
-pub use self::planning::lasting_budgets;
 pub use self::power_cut::end_interrupted_drains;
 use self::recovery::Workload;
 pub use self::references::required_objects;
 pub use self::shutdown::{resume_applications, stop_applications};
 pub(crate) use self::stale_pods::evict_stale_pods;
 use crate::client::retry;
+use crate::cluster_objects::NODES;
 use crate::node_metadata::{node_path, set_annotation, successors};
 use crate::objects::Node;
 use crate::workloads::name_of;
-use crate::{Client, controller_probe};
+use crate::{Client, ClusterObjects, controller_probe};
 
 pub(crate) const ANNOTATION: &str = "k3sup-rs/maintenance";
 
@@ -124,27 +129,29 @@ pub(crate) async fn plan(
     client: &Client,
     request: &Maintenance,
 ) -> Result<MaintenancePlan, ApiError> {
-    let surroundings = if request.drain.is_some() {
-        retry(|| Surroundings::read(client, request)).await?
-    } else {
+    let (objects, node) = (&ClusterObjects::new(client), &request.node);
+    let Some(drain) = &request.drain else {
         // A restart may be what repairs the API.
-        match Surroundings::read(client, request).await {
-            Ok(surroundings) => surroundings,
-            Err(error) => {
-                let warnings = vec![format!("cannot watch the pods of {}: {error}", request.node)];
-                return Ok(MaintenancePlan { warnings, ..MaintenancePlan::default() });
-            }
-        }
+        return Ok(match Surroundings::read(objects, request).await {
+            Ok(surroundings) => surroundings.plan(request),
+            Err(error) => MaintenancePlan {
+                warnings: vec![format!("cannot watch the pods of {node}: {error}")],
+                ..MaintenancePlan::default()
+            },
+        });
     };
+    let surroundings = Surroundings::read_patiently(client, request).await?;
     let mut plan = surroundings.plan(request);
-    if request.drain.is_some() {
-        let services = dependents::services(client, &surroundings, &request.node).await;
-        plan.warnings.extend(services.unwrap_or_default());
+    match dependents::services(objects, &surroundings, node).await {
+        Ok(warnings) => plan.warnings.extend(warnings),
+        Err(error) => {
+            plan.warnings.push(format!("it is unknown which Services depend on {node}: {error}"));
+        }
     }
-    if let Some(drain) = request.drain.as_ref().filter(|_| !plan.evictions.is_empty()) {
-        let jobs = jobs::endangered(client, &request.node, drain).await.unwrap_or_default();
+    if !drain.force && !plan.evictions.is_empty() {
+        let jobs = retry(|| jobs::on_last_attempt(client, &surroundings.pods)).await?;
         plan.warnings.extend(jobs.iter().map(|job| {
-            format!("the drain of {} waits up to `drain_timeout` for the Job {job}, which would not be retried", request.node)
+            format!("the drain of {node} waits up to `drain_timeout` for the Job {job}, which would not be retried")
         }));
     }
     Ok(plan)
@@ -155,15 +162,12 @@ pub(crate) async fn obstacles(
     client: &Client,
     request: &Maintenance,
 ) -> Result<DrainObstacles, ApiError> {
-    let (surroundings, node) = (Surroundings::read(client, request).await?, &request.node);
+    let (surroundings, node) =
+        (Surroundings::read(&ClusterObjects::new(client), request).await?, &request.node);
     let mut obstacles = DrainObstacles::default();
     if let Some(drain) = request.drain.as_ref().filter(|_| surroundings.obstacle(node).is_none()) {
-        obstacles.lasting = surroundings.lasting_obstacles(request);
-        // The maintenance conditions report a Longhorn that cannot be read.
-        let volumes =
-            crate::conditions::longhorn::drain_obstacles(client, node, &surroundings.pods);
-        obstacles.lasting.extend(Box::pin(volumes).await.unwrap_or_default());
-        obstacles.lasting.extend(replacement::refusals(client, &surroundings, node, drain).await);
+        obstacles.lasting =
+            guards::check(client, &surroundings, node, drain.force, Stage::Command).await;
         obstacles.needed_labels = surroundings.needed_labels(node);
         if !drain.force {
             obstacles.host_paths = surroundings.moving_host_paths(node);
@@ -184,25 +188,23 @@ pub async fn pinned_workloads(
             pods.extend(planning::movable_pods(client, node, &drain.selector).await?);
         }
     }
-    let mut surroundings = Surroundings::of(client, pods).await?;
-    surroundings.read_controllers(client).await;
+    let surroundings = Surroundings::of(&ClusterObjects::new(client), pods)
+        .await?
+        .with_controllers(client)
+        .await?;
     let nodes: Vec<&str> = leaving.iter().map(|it| it.node.as_str()).collect();
     Ok(surroundings.pinned_by_selectors(&nodes))
 }
 
 /// Records the node's workloads, and drains it if that is requested. A failed drain is undone.
 pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), ApiError> {
-    let mut surroundings = retry(|| Surroundings::read(client, request)).await?;
+    let mut surroundings = Surroundings::read_patiently(client, request).await?;
     let drain = request.drain.as_ref().filter(|_| surroundings.obstacle(&request.node).is_none());
     if let Some(options) = drain {
-        let has_jobs = surroundings.has_jobs();
+        let has_jobs = surroundings.has_jobs() && !options.force;
         if has_jobs {
-            jobs::wait(client, &request.node, options).await?.map_err(|problem| {
-                ApiError::other(format!(
-                    "cannot drain {}: {problem}. No pod was evicted",
-                    request.node
-                ))
-            })?;
+            let jobs = jobs::wait(client, &request.node, options).await?;
+            jobs.map_err(|problem| refusal(&request.node, &[problem], ""))?;
         }
         let timeout = Duration::from_millis(options.ready_timeout_ms);
         let others = surroundings.nodes.iter().filter(|node| node.metadata.name != request.node);
@@ -214,33 +216,37 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
             finish(client, node, false, Some(timeout)).await?;
         }
         if has_jobs || !unfinished.is_empty() {
-            surroundings = retry(|| Surroundings::read(client, request)).await?;
+            surroundings = Surroundings::read_patiently(client, request).await?;
         }
     }
     let workloads = surroundings.workloads();
     if let Some(drain) = drain {
         // Not every drain was planned, and a hook may have changed the cluster since.
-        let problems = replacement::problems(client, &surroundings, &request.node, drain).await;
+        let mut problems =
+            guards::check(client, &surroundings, &request.node, drain.force, Stage::Eviction).await;
+        if problems.is_empty() {
+            problems = Box::pin(replacement::problems(client, &surroundings, &request.node)).await;
+        }
         if !problems.is_empty() {
-            let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
             // A pod that stays on a node that leaves has the same problem afterwards.
             let alternative = if drain.is_final {
                 ""
             } else {
                 ". You can also set `drain_selector` to a label selector that leaves that workload out, which restarts its pod in place if the host reboots"
             };
-            return Err(ApiError::other(format!(
-                "cannot drain {}: {}. No pod was evicted{alternative}",
-                request.node,
-                problems.join(". Also, ")
-            )));
+            return Err(refusal(&request.node, &problems, alternative));
         }
     }
     // The only node is not drained, but its pods may be about to restart.
     if surroundings.nodes.len() == 1
-        && let Some(problem) = replacement::failing_dns(client, &surroundings, &request.node).await
+        && let Some(problem) =
+            replacement::failing_dns(client, &surroundings, &request.node).await?
     {
-        return Err(ApiError::other(format!("cannot maintain {}: {problem}", request.node)));
+        return Err(ApiError::other(format!(
+            "cannot maintain {}: {}",
+            request.node,
+            problem.sentence()
+        )));
     }
     let path = node_path(&request.node);
     let record = |node: &mut Json| {
@@ -273,6 +279,12 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
     Err(ApiError::other(format!("cannot drain {}: {error}; {outcome}", request.node)))
 }
 
+fn refusal(node: &str, problems: &[Problem], alternative: &str) -> ApiError {
+    let problems: Vec<String> = problems.iter().map(Problem::sentence).collect();
+    let problems = problems.join(". Also, ");
+    ApiError::other(format!("cannot drain {node}: {problems}. No pod was evicted{alternative}"))
+}
+
 /// Evicts the pods of the cordoned `node`. If it leaves, also waits until the cluster can do without it.
 async fn vacate(
     client: &Client,
@@ -299,7 +311,7 @@ pub(crate) async fn evict_one_of_each(
     node: &str,
     mut workloads: BTreeSet<String>,
 ) -> Result<(), ApiError> {
-    let nodes = retry(|| client.list("/api/v1/nodes")).await?;
+    let nodes = retry(|| client.list(NODES)).await?;
     let cordon = |node: &mut Json| {
         let mut record = Record::in_json(node).unwrap_or_default();
         record.cordon(node);
@@ -309,18 +321,23 @@ pub(crate) async fn evict_one_of_each(
     client.update(&node_path(node), cordon).await?;
     drain::wait_for_controllers(client, node).await?;
     for pod in retry(|| planning::movable_pods(client, node, "")).await? {
-        if pod.is_ready() && name_of(&pod).is_some_and(|it| workloads.remove(&it)) {
+        if pod.is_ready() && name_of(&pod).is_some_and(|it| workloads.remove(&it.to_string())) {
             drain::try_to_evict(client, &pod, None).await?;
         }
     }
     Ok(())
 }
 
-/// Returns whether the node has a record.
+/// Returns whether the maintenance of `node` has yet to be finished.
+pub(crate) fn has_record(node: &Node) -> bool {
+    Record::of(node).is_some()
+}
+
+/// Like [`has_record`], given the name.
 pub(crate) async fn is_unfinished(client: &Client, node: &str) -> Result<bool, ApiError> {
     let path = node_path(node);
     let node = retry(|| client.find::<Node>(&path)).await?;
-    Ok(node.as_ref().and_then(Record::of).is_some())
+    Ok(node.as_ref().is_some_and(has_record))
 }
 
 /// Returns the workloads that [`finish`] would wait for, as the inner error.
@@ -384,7 +401,7 @@ pub struct Cordons {
 /// Undoes the cordons of all drains, and drops their records without waiting for the workloads.
 pub async fn abandon_maintenance(client: &Client) -> Result<Cordons, ApiError> {
     let mut cordons = Cordons::default();
-    for node in retry(|| client.list::<Node>("/api/v1/nodes")).await? {
+    for node in retry(|| client.list::<Node>(NODES)).await? {
         let (record, name) = (Record::of(&node), node.metadata.name);
         if record.is_some() {
             finish(client, &name, false, Some(Duration::ZERO)).await?;

@@ -62,6 +62,7 @@ impl Surroundings {
             .filter(|it| self.obstacle(&it.pod.spec.node_name).is_none())
             .filter(|it| it.places.iter().all(leaves) && !has_local_volume(it.pod))
             .filter_map(|it| name_of(it.pod))
+            .map(String::from)
             .collect()
     }
 
@@ -82,9 +83,8 @@ impl Surroundings {
     pub(super) fn moving_host_paths(&self, node: &str) -> Vec<MovingHostPath> {
         // Each pod of a StatefulSet has its own data, whatever other replicas there are.
         let mut workloads = self.workloads();
-        workloads.retain(|it| {
-            it.name.starts_with("StatefulSet ") || it.count_ready(&self.pods) >= it.ready
-        });
+        workloads
+            .retain(|it| it.name.kind == "StatefulSet" || it.count_ready(&self.pods) >= it.ready);
         let mut all = Vec::new();
         for Move { workload, pod, mut places } in self.moves(node, workloads) {
             places.retain(|it| !self.is_taken(&workload, it));
@@ -92,7 +92,7 @@ impl Surroundings {
                 continue;
             }
             all.extend(host_paths(pod, &self.volumes).into_iter().map(|path| MovingHostPath {
-                workload: name_of(pod).unwrap_or_default(),
+                workload: name_of(pod).map_or_default(String::from),
                 path: path.to_owned(),
                 places: places.iter().map(|it| it.metadata.name.clone()).collect(),
             }));

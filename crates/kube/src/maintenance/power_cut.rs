@@ -10,6 +10,7 @@ use k3sup_rs_cluster::protocol::ApiError;
 
 use super::{Record, finish};
 use crate::Client;
+use crate::cluster_objects::NODES;
 use crate::objects::Node;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -34,7 +35,7 @@ fn has_lost_power(nodes: &[Node], boots: &BTreeSet<String>) -> bool {
 pub async fn end_interrupted_drains(client: &Client, timeout: Duration) -> Result<(), ApiError> {
     let deadline = Instant::now() + timeout;
     loop {
-        let nodes: Vec<Node> = client.list("/api/v1/nodes").await?;
+        let nodes: Vec<Node> = client.list(NODES).await?;
         let mut is_undecided = false;
         for node in &nodes {
             match boots_of_drain(node) {

@@ -3,21 +3,24 @@
 use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::object_ref::ObjectRef;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 use super::planning::pods_in;
 use crate::Client;
+use crate::cluster_objects::PODS;
 use crate::discovery::{Discovery, ObjectName, object_path};
 use crate::objects::Pod;
-use crate::watch::{PODS, Watch};
+use crate::watch::Watch;
 
 /// A controller that keeps a number of pods running.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Workload {
-    /// The controller, as `Kind namespace/name`.
-    pub(super) name: String,
-    pub(super) namespace: String,
+    /// The controller.
+    pub(super) name: ObjectRef,
+    /// Its namespace once more, which the stored form has.
+    namespace: String,
     pub(super) uid: String,
     /// The controller's API version. Records of earlier releases lack it.
     #[serde(default)]
@@ -39,7 +42,7 @@ impl Workload {
             return None;
         }
         let workload = Self {
-            name: format!("{} {namespace}/{}", owner.kind, owner.name),
+            name: ObjectRef::new(&owner.kind, namespace, &owner.name),
             namespace: namespace.clone(),
             uid: owner.uid.clone(),
             api_version: Some(owner.api_version.clone()),
@@ -77,14 +80,10 @@ impl Workload {
     }
 
     fn controller(&self) -> ObjectName {
-        let kind = self.name.split(' ').next().unwrap_or_default();
+        let ObjectRef { kind, namespace, name } = self.name.clone();
         let built_in = if kind == "ReplicationController" { "v1" } else { "apps/v1" };
-        ObjectName {
-            api_version: self.api_version.as_deref().unwrap_or(built_in).to_owned(),
-            kind: kind.to_owned(),
-            namespace: self.namespace.clone(),
-            name: self.name.rsplit('/').next().unwrap_or_default().to_owned(),
-        }
+        let api_version = self.api_version.as_deref().unwrap_or(built_in).to_owned();
+        ObjectName { api_version, kind, namespace, name }
     }
 
     pub(super) fn owns(&self, pod: &Pod) -> bool {

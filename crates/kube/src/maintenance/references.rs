@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::Value as Json;
 
 use crate::Client;
@@ -51,15 +52,19 @@ pub fn required_objects(spec: &Json) -> BTreeSet<(&'static str, &str)> {
     required(spec).into_iter().map(|it| (it.kind, it.name)).collect()
 }
 
-/// Describes the first object or key that the pod `spec` needs and `namespace` is known to lack.
-pub(super) async fn missing(client: &Client, namespace: &str, spec: &Json) -> Option<String> {
+/// Describes the first object or key that the pod `spec` needs and `namespace` lacks.
+pub(super) async fn missing(
+    client: &Client,
+    namespace: &str,
+    spec: &Json,
+) -> Result<Option<String>, ApiError> {
     let references = Vec::from_iter(required(spec));
     for group in references.chunk_by(|one, other| (one.kind, one.name) == (other.kind, other.name))
     {
-        let Reference { kind, name, .. } = group.first()?;
+        let Some(Reference { kind, name, .. }) = group.first() else { continue };
         let path = object_path("v1", kind, namespace, name);
-        let Some(object) = client.find::<Json>(&path).await.ok()? else {
-            return Some(format!("the {kind} {name} does not exist"));
+        let Some(object) = client.find::<Json>(&path).await? else {
+            return Ok(Some(format!("the {kind} {name} does not exist")));
         };
         let has = |key: &str| {
             ["data", "binaryData"]
@@ -69,10 +74,10 @@ pub(super) async fn missing(client: &Client, namespace: &str, spec: &Json) -> Op
         if let Some(Reference { key, .. }) =
             group.iter().find(|it| !it.key.is_empty() && !has(it.key))
         {
-            return Some(format!("the {kind} {name} has no key {key}"));
+            return Ok(Some(format!("the {kind} {name} has no key {key}")));
         }
     }
-    None
+    Ok(None)
 }
 
 #[cfg(test)]

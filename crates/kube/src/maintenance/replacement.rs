@@ -2,13 +2,18 @@
 //! replacement needs, so such a fault only becomes an outage at the eviction.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::protocol::{DrainObstacle, DrainOptions, PodProbe};
+use k3sup_rs_cluster::protocol::{ApiError, PodProbe};
+use k3sup_rs_core::observed::ReadError;
+use k3sup_rs_core::problem::Problem;
+use serde_json::Value as Json;
 
+use super::images;
 use super::moves::Move;
 use super::planning::Surroundings;
-use super::{admission, images, webhooks};
+use crate::client::patience;
 use crate::objects::Node;
 use crate::workloads::name_of;
 use crate::{Client, dns_probe, pod_probe};
@@ -16,74 +21,55 @@ use crate::{Client, dns_probe, pod_probe};
 /// The number of nodes on which a test pod is started, which bounds the cost on a large cluster.
 const PLACES_MAX: usize = 5;
 
-const SANDBOX_TIMEOUT_MS: u64 = 20_000;
+const SANDBOX_TIMEOUT: Duration = patience(Duration::from_secs(20));
 
-/// Describes the workloads whose next pod the API server would not admit. This changes nothing.
-pub(super) async fn refusals(
-    client: &Client,
-    surroundings: &Surroundings,
-    node: &str,
-    drain: &DrainOptions,
-) -> Vec<DrainObstacle> {
-    let interruptions = surroundings.interruptions(node);
-    let last_pods: Vec<_> = interruptions.iter().map(|it| it.pod).collect();
-    let strict =
-        interruptions.into_iter().map(|it| it.workload.uid).filter(|_| !drain.force).collect();
-    let mut refusals = webhooks::deadlocks(client, &last_pods).await.unwrap_or_else(|error| {
-        let problem = format!("cannot tell whether a webhook needs the pods of {node}: {error}");
-        vec![DrainObstacle::new(
-            problem,
-            "wait until the API lists the webhook configurations".to_owned(),
-        )]
-    });
-    refusals.extend(admission::rejections(client, surroundings, &strict).await);
-    refusals
-}
-
-/// Describes the first kind of problem that there is. The last kinds take test pods to find. They are left
-/// out for a workload whose last pod stays until its replacement is ready.
+/// Describes what only test pods show. They are left out for a workload whose last pod stays until its replacement is ready.
 pub(super) async fn problems(
     client: &Client,
     surroundings: &Surroundings,
     node: &str,
-    drain: &DrainOptions,
-) -> Vec<DrainObstacle> {
-    let mut problems: Vec<_> = surroundings.lasting_harm(node).collect();
-    if problems.is_empty() {
-        problems = refusals(client, surroundings, node, drain).await;
+) -> Vec<Problem> {
+    let mut moves = surroundings.interruptions(node);
+    for Move { places, .. } in &mut moves {
+        places.retain(|place| place.problem().is_none() && !place.spec.unschedulable);
     }
-    if problems.is_empty() {
-        let mut moves = surroundings.interruptions(node);
-        for places in moves.iter_mut().map(|it| &mut it.places) {
-            places.retain(|it| it.problem().is_none() && !it.spec.unschedulable);
-        }
-        let own = surroundings.nodes.iter().find(|it| it.metadata.name == node);
-        let pulls = join_all(moves.iter().map(|it| failing_pull(client, surroundings, it, own)));
-        let dns = failing_dns(client, surroundings, node);
-        let (broken, pulls, dns) = futures::join!(broken_places(client, &moves), pulls, dns);
-        problems = broken.into_iter().chain(pulls.into_iter().flatten()).chain(dns).collect();
-    }
-    problems
+    let own = surroundings.node(node);
+    let pulls =
+        join_all(moves.iter().map(|pending| failing_pull(client, surroundings, pending, own)));
+    let dns = failing_dns(client, surroundings, node);
+    let (broken, pulls, dns) = futures::join!(broken_places(client, &moves), pulls, dns);
+    let unknown = |error| Some(ReadError::new("the result of a test pod", error).into());
+    broken
+        .into_iter()
+        .chain(pulls)
+        .chain([dns])
+        .filter_map(|result| result.unwrap_or_else(unknown))
+        .collect()
 }
+
+/// What a test pod has shown.
+type Outcome = Result<Option<Problem>, ApiError>;
 
 /// Describes why the only pod of `CoreDNS`, if that is on `node`, would not start again.
 pub(super) async fn failing_dns(
     client: &Client,
     surroundings: &Surroundings,
     node: &str,
-) -> Option<DrainObstacle> {
+) -> Outcome {
     let interruptions = surroundings.interruptions(node);
-    let dns = interruptions.iter().find(|it| dns_probe::serves_dns(it.pod))?;
-    dns_probe::obstacle(client, dns.pod).await
+    match interruptions.iter().find(|pending| dns_probe::serves_dns(pending.pod)) {
+        Some(dns) => dns_probe::obstacle(client, dns.pod).await,
+        None => Ok(None),
+    }
 }
 
 /// Describes the nodes that are Ready and may get one of the pods, but start none.
-async fn broken_places(client: &Client, moves: &[Move<'_>]) -> Vec<DrainObstacle> {
+async fn broken_places(client: &Client, moves: &[Move<'_>]) -> Vec<Outcome> {
     let places = moves.iter().flat_map(|it| &it.places).map(|it| it.metadata.name.clone());
     let places = places.collect::<BTreeSet<_>>().into_iter().take(PLACES_MAX).collect();
-    let describe = |(place, result)| match result {
+    let describe = |place, result| match result {
         // Without an event of the kubelet, the node may only be slow.
-        PodProbe::Failed(reason) if reason.starts_with("Failed") => Some(DrainObstacle::new(
+        PodProbe::Failed(reason) if reason.starts_with("Failed") => Some(Problem::new(
             format!(
                 "the only pod of a workload could move to {place}, which starts no new pod ({reason})"
             ),
@@ -91,10 +77,10 @@ async fn broken_places(client: &Client, moves: &[Move<'_>]) -> Vec<DrainObstacle
         )),
         _ => None,
     };
-    pod_probe::probe(client, places, SANDBOX_TIMEOUT_MS)
+    pod_probe::probe(client, places, SANDBOX_TIMEOUT)
         .await
         .into_iter()
-        .filter_map(describe)
+        .map(|(place, result)| Ok(describe(place, result?)))
         .collect()
 }
 
@@ -104,56 +90,16 @@ async fn failing_pull(
     surroundings: &Surroundings,
     pending: &Move<'_>,
     own: Option<&Node>,
-) -> Option<DrainObstacle> {
+) -> Outcome {
     let Move { workload, pod, places } = pending;
     let own = Vec::from_iter(own);
     let places = if places.is_empty() { &own } else { places };
-    let controller = surroundings.controllers.get(&workload.uid)?;
-    let (place, reason) = images::problem(client, workload, controller, places).await?;
-    Some(DrainObstacle::new(
+    let controller = surroundings.controllers.get(&workload.uid).unwrap_or(&Json::Null);
+    let failure = images::problem(client, workload, controller, places).await?;
+    Ok(failure.zip(name_of(pod)).map(|((place, reason), name)| Problem::new(
         format!(
-            "{} could not replace its only pod: {place} does not get its image ({reason})",
-            name_of(pod)?
+            "{name} could not replace its only pod: {place} does not get its image ({reason})"
         ),
         format!(
-            "repair the registry or the pull secret; if the pod need not always pull its image, importing it on {place} is enough"
-        ),
-    ))
-}
-
-#[cfg(test)]
-mod tests {
-    use futures::future::BoxFuture;
-    use k3sup_rs_cluster::protocol::{ApiBody, ApiError, ApiRequest};
-    use serde_json::json;
-
-    use super::*;
-    use crate::Transport;
-    use crate::objects::samples::{node, pod};
-
-    /// An API server that cannot list the configurations of webhooks.
-    struct WithoutWebhooks;
-
-    impl Transport for WithoutWebhooks {
-        fn send(&self, request: ApiRequest) -> BoxFuture<'_, Result<ApiBody, ApiError>> {
-            let fails = request.path.contains("webhookconfigurations");
-            let list = ApiBody(json!({ "items": [] }).to_string());
-            Box::pin(async move { if fails { Err(ApiError::other("timeout")) } else { Ok(list) } })
-        }
-    }
-
-    #[tokio::test]
-    async fn a_last_pod_stays_while_the_webhooks_are_unknown() {
-        let pods = vec![pod("policy-1", "a", Some("ReplicaSet"))];
-        let all = Surroundings {
-            nodes: ["a", "b"].map(node).into(),
-            neighbours: pods.clone(),
-            pods,
-            controllers: [("policy".to_owned(), json!({}))].into(),
-            ..Surroundings::default()
-        };
-        let client = Client::new(WithoutWebhooks);
-        let found = refusals(&client, &all, "a", &DrainOptions::default()).await;
-        assert!(format!("{found:?}").contains("cannot tell whether a webhook"), "{found:?}");
-    }
+            "repair the registry or the pull secret; if the pod need not always pull its image, importing it on {place} is enough" ), )))
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::observed::ReadError;
 use serde::{Deserialize as _, Serialize};
 use serde_json::{Value as Json, json};
 
@@ -17,15 +18,15 @@ use super::planning::{Surroundings, tolerates_cordon};
 use super::recovery::{self, Workload};
 use super::{Record, binding, finish, is_cordoned_by_stop, jobs, takes_pods};
 use crate::client::retry;
-use crate::health::extensions::webhooks;
+use crate::cluster_objects::{NODES, PODS};
 use crate::health::heartbeats::{Silence, silent_nodes};
 use crate::json::items;
 use crate::node_metadata::{node_path, set_annotation};
-use crate::objects::{ApiService, Metadata, Node, Pod, Service};
-use crate::watch::{PODS, Watch};
+use crate::objects::{Metadata, Node, Pod, Service};
+use crate::watch::Watch;
 use crate::workloads::name_of;
 use crate::workloads::placement::other_place_for_data;
-use crate::{Client, escape};
+use crate::{Client, ClusterObjects};
 
 /// Has the [`Record`] of a stop whose applications have not returned. Unlike that of a maintenance, it delays no drain.
 const UNRETURNED: &str = "k3sup-rs/unreturned";
@@ -38,15 +39,19 @@ const DETECTION_TIME: Duration = Duration::from_secs(90);
 
 /// Returns the Services of webhooks and aggregated APIs. Without them, the API may refuse to lift a
 /// cordon or to create their own replacements.
-async fn api_backends(client: &Client) -> Result<Vec<Service>, ApiError> {
-    let webhooks = webhooks(client).await?.into_iter();
-    let mut names: Vec<_> = webhooks.filter_map(|(_, it)| it.client_config.service).collect();
-    let apis = client.list::<ApiService>("/apis/apiregistration.k8s.io/v1/apiservices").await?;
-    names.extend(apis.into_iter().filter_map(|it| it.spec.service));
-    let names: BTreeSet<String> = names.iter().map(Metadata::qualified_name).collect();
-    let mut services: Vec<Service> = client.list("/api/v1/services").await?;
-    services.retain(|it| names.contains(&it.metadata.qualified_name()));
-    Ok(services)
+async fn api_backends(objects: &ClusterObjects<'_>) -> Result<Vec<Service>, ReadError> {
+    let (webhooks, apis, services) =
+        futures::try_join!(objects.webhooks(), objects.api_services(), objects.services())?;
+    let names = webhooks
+        .iter()
+        .map(|(_, webhook)| &webhook.client_config.service)
+        .chain(apis.iter().map(|api| &api.spec.service));
+    let names: BTreeSet<String> = names.flatten().map(Metadata::qualified_name).collect();
+    Ok(services
+        .iter()
+        .filter(|service| names.contains(&service.metadata.qualified_name()))
+        .cloned()
+        .collect())
 }
 
 /// Returns whether `pod` is deleted. The others stop with their nodes, and restart in place.
@@ -69,16 +74,17 @@ fn bypasses_the_scheduler(pod: &Json) -> bool {
 
 /// Returns the pods that are to be deleted. A node that is down could not confirm their end, and one that the user has
 /// cordoned would not take their replacements.
-async fn applications(client: &Client, nodes: &[Node]) -> Result<Surroundings, ApiError> {
-    let backends = api_backends(client).await?;
+async fn applications(client: &Client) -> Result<Surroundings, ApiError> {
+    let objects = &ClusterObjects::new(client);
+    let (nodes, backends) = (objects.nodes().await?, api_backends(objects).await?);
     let is_on_working_node =
         |pod: &Pod| nodes.iter().any(|it| it.metadata.name == pod.spec.node_name && takes_pods(it));
-    let objects: Vec<Json> = client.list(PODS).await?;
-    let pods = objects.iter().filter(|it| !bypasses_the_scheduler(it)).filter_map(|object| {
+    let pods: Vec<Json> = client.list(PODS).await?;
+    let pods = pods.iter().filter(|it| !bypasses_the_scheduler(it)).filter_map(|object| {
         let priority = object.pointer("/spec/priority").and_then(Json::as_i64).unwrap_or_default();
         Pod::deserialize(object).ok().filter(|pod| is_application(pod, priority, &backends))
     });
-    Surroundings::of(client, pods.filter(is_on_working_node).collect()).await
+    Surroundings::of(objects, pods.filter(is_on_working_node).collect()).await
 }
 
 /// What is left for the nodes to stop.
@@ -113,20 +119,25 @@ fn movable_data(surroundings: &Surroundings, pod: &Pod) -> Option<String> {
 /// Cordons all nodes, deletes the pods of applications regardless of their disruption budgets, and waits for up to
 /// `timeout` until they have ended.
 pub async fn stop_applications(client: &Client, timeout: Duration) -> Result<StopReport, ApiError> {
-    let nodes: Vec<Node> = retry(|| client.list("/api/v1/nodes")).await?;
-    let surroundings = retry(|| applications(client, &nodes)).await?;
+    let surroundings = retry(|| applications(client)).await?;
     let kept = irreplaceable(client, &surroundings, Deletion::AllAtOnce).await?;
     let movable = surroundings.pods.iter().filter_map(|pod| movable_data(&surroundings, pod));
     let movable: BTreeSet<String> = movable.collect();
-    let mut pods = surroundings.pods;
-    let failing_jobs = jobs::on_last_attempt(client, &pods).await.unwrap_or_default().into_iter();
+    let Surroundings { nodes, mut pods, .. } = surroundings;
+    let failing_jobs = match jobs::on_last_attempt(client, &pods).await {
+        Ok(jobs) => jobs
+            .iter()
+            .map(|job| format!("the Job {job} is interrupted, and has no retry left"))
+            .collect(),
+        Err(error) => {
+            vec![format!("it is unknown whether the interrupted Jobs are retried: {error}")]
+        }
+    };
     let warnings = pods
         .iter()
         .filter_map(|pod| skipped_hook(pod, kept.get(&pod.metadata.qualified_name())?))
         .chain(movable)
-        .chain(
-            failing_jobs.map(|job| format!("the Job {job} is interrupted, and has no retry left")),
-        )
+        .chain(failing_jobs)
         .collect();
     for node in &nodes {
         let local =
@@ -151,8 +162,7 @@ pub async fn stop_applications(client: &Client, timeout: Duration) -> Result<Sto
     pods.retain(|pod| !kept.contains_key(&pod.metadata.qualified_name()));
     let (deadline, mut changes) = (Instant::now() + timeout, Watch::start(client, PODS).await);
     let delete = async |pod: &Pod| {
-        let (namespace, name) = (escape(&pod.metadata.namespace), escape(&pod.metadata.name));
-        let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
+        let path = pod.path();
         retry(|| client.delete(&path)).await
     };
     for batch in pods.chunks(16) {
@@ -177,10 +187,8 @@ pub async fn stop_applications(client: &Client, timeout: Duration) -> Result<Sto
 async fn wait_for_current_status(client: &Client) -> Result<(), ApiError> {
     let deadline = Instant::now() + DETECTION_TIME;
     loop {
-        let (nodes, late) = (
-            client.list::<Node>("/api/v1/nodes").await?,
-            silent_nodes(client, Silence::Late).await?,
-        );
+        let (nodes, late) =
+            (client.list::<Node>(NODES).await?, silent_nodes(client, Silence::Late).await?);
         let is_stale = |node: &Node| {
             is_cordoned_by_stop(node)
                 && node.problem().is_none()
@@ -200,7 +208,7 @@ pub async fn resume_applications(
     timeout: Duration,
 ) -> Result<Option<String>, ApiError> {
     wait_for_current_status(client).await?;
-    let nodes: Vec<Node> = client.list("/api/v1/nodes").await?;
+    let nodes: Vec<Node> = client.list(NODES).await?;
     let (mut stopped, mut awaited, mut all) = (Vec::new(), Vec::new(), Record::default());
     for node in &nodes {
         let (name, record) =

@@ -9,10 +9,10 @@ use k3sup_rs_core::advice::Remedy;
 use super::deletion::{Deletion, irreplaceable};
 use super::drain::{Protection, evict_all};
 use super::planning::{Surroundings, pods_on};
-use crate::Client;
 use crate::node_metadata::node_path;
 use crate::objects::{Node, Pod};
 use crate::workloads::stale_addresses::has_stale_address;
+use crate::{Client, ClusterObjects};
 
 /// Evicts those pods from the node of `request`, and waits until they have stopped. The error names those that stay.
 pub(crate) async fn evict_stale_pods(
@@ -27,13 +27,13 @@ pub(crate) async fn evict_stale_pods(
         Some(options) => pods_on(client, node, &options.selector).await?,
         None => Vec::new(),
     };
-    let surroundings = Surroundings::of(client, pods).await?;
+    let surroundings = Surroundings::of(&ClusterObjects::new(client), pods).await?;
     let mut kept = irreplaceable(client, &surroundings, Deletion::KeepingOneReady).await?;
     let mut targets = BTreeSet::new();
     for pod @ Pod { metadata, .. } in &surroundings.pods {
         let Entry::Vacant(entry) = kept.entry(metadata.qualified_name()) else { continue };
         let reason = if selected.iter().any(|it| it.metadata.uid == metadata.uid) {
-            surroundings.lasting_budget(pod).map(|it| it.problem)
+            surroundings.lasting_budget(pod).map(|problem| problem.message)
         } else {
             Some("`drain` or `drain_selector` forbids its eviction".to_owned())
         };

@@ -1,48 +1,52 @@
 //! Finds the workloads that serve a webhook without which their own pods are not admitted. Once the last
 //! ready pod of such a workload is evicted, no pod that the webhook covers is created again.
 
-use k3sup_rs_cluster::protocol::{ApiError, DrainObstacle};
+use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::problem::Problem;
 
-use crate::health::extensions::webhooks;
 use crate::objects::{Labels, Object, Pod, Service, Unread, Webhook};
 use crate::workloads::name_of;
-use crate::{Client, escape};
+use crate::{ClusterObjects, escape};
 
-/// Describes those of the `last_pods` of workloads that only they themselves could admit again.
-pub(super) async fn deadlocks(
-    client: &Client,
-    last_pods: &[&Pod],
-) -> Result<Vec<DrainObstacle>, ApiError> {
-    let mut deadlocks = Vec::new();
-    if last_pods.is_empty() {
-        return Ok(deadlocks);
-    }
-    for (_, webhook) in webhooks(client).await? {
-        let Some(service) = &webhook.client_config.service else { continue };
-        let mut pods = last_pods.to_vec();
-        pods.retain(|it| it.metadata.namespace == service.namespace);
-        if pods.is_empty() || !webhook.is_fail_closed() {
-            continue;
-        }
-        let path = format!("/api/v1/namespaces/{}", escape(&service.namespace));
-        let namespace: Object<Unread, Unread> = client.get(&path).await?;
-        let service = client.find(&format!("{path}/services/{}", escape(&service.name))).await?;
-        let (service, labels) = (service.unwrap_or_default(), &namespace.metadata.labels);
-        deadlocks.extend(pods.iter().filter_map(|pod| describe(&webhook, &service, labels, pod)));
-    }
-    Ok(deadlocks)
+/// A webhook that must respond, with its Service and the labels of that one's namespace.
+pub(super) struct ServedWebhook {
+    webhook: Webhook,
+    service: Service,
+    namespace: Labels,
 }
 
-fn describe(
-    webhook: &Webhook,
-    service: &Service,
-    namespace: &Labels,
-    pod: &Pod,
-) -> Option<DrainObstacle> {
+/// Reads those that one of `pods` may serve.
+pub(super) async fn read(
+    objects: &ClusterObjects<'_>,
+    pods: &[&Pod],
+) -> Result<Vec<ServedWebhook>, ApiError> {
+    let mut served = Vec::new();
+    if pods.is_empty() {
+        return Ok(served);
+    }
+    for (_, webhook) in objects.webhooks().await? {
+        let Some(name) = &webhook.client_config.service else { continue };
+        if webhook.is_fail_closed()
+            && pods.iter().any(|pod| pod.metadata.namespace == name.namespace)
+        {
+            let path = format!("/api/v1/namespaces/{}", escape(&name.namespace));
+            let namespace: Object<Unread, Unread> = objects.client.get(&path).await?;
+            let service =
+                objects.client.find(&format!("{path}/services/{}", escape(&name.name))).await?;
+            let (webhook, namespace) = (webhook.clone(), namespace.metadata.labels);
+            served.extend(service.map(|service| ServedWebhook { webhook, service, namespace }));
+        }
+    }
+    Ok(served)
+}
+
+/// Describes `pod`, the last one of its workload, if only it could admit its own replacement.
+pub(super) fn deadlock(served: &ServedWebhook, pod: &Pod) -> Option<Problem> {
+    let ServedWebhook { webhook, service, namespace } = served;
     let workload =
         name_of(pod).filter(|_| service.selects(pod) && webhook.covers_creation(pod, namespace))?;
     let (webhook, namespace) = (&webhook.name, &pod.metadata.namespace);
-    Some(DrainObstacle::new(
+    Some(Problem::new(
         format!(
             "{workload} could not replace its only pod, because that pod serves the webhook {webhook} which has to admit the replacement"
         ),
@@ -80,7 +84,14 @@ mod tests {
             let spec = json!({ "selector": { "app": app } });
             let service = parse(json!({ "metadata": { "namespace": "shop" }, "spec": spec }));
             let own = pod("policy-1", "a", Some("ReplicaSet"));
-            let found = describe(&parse(webhook.clone()), &service, &Labels::new(), &own);
+            let found = deadlock(
+                &ServedWebhook {
+                    webhook: parse(webhook.clone()),
+                    service,
+                    namespace: Labels::new(),
+                },
+                &own,
+            );
             assert_eq!(found.is_some(), expected, "{webhook} {app}");
         }
     }

@@ -9,9 +9,10 @@ use futures::future::try_join_all;
 use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::{Value as Json, json};
 
+use crate::cluster_objects::PODS;
 use crate::objects::{Pod, Service};
-use crate::watch::{PODS, Watch};
-use crate::{Client, escape};
+use crate::watch::Watch;
+use crate::{Client, ClusterObjects};
 
 /// A kubelet corrects the status of its pods every ten seconds (`pkg/kubelet/status`, `syncPeriod`).
 const CORRECTION_TIME: Duration = Duration::from_secs(11);
@@ -32,11 +33,6 @@ fn dispensable<'a>(nodes: &[String], pods: &'a [Pod], services: &[Service]) -> V
     leaving
 }
 
-fn path(pod: &Pod) -> String {
-    let (namespace, name) = (escape(&pod.metadata.namespace), escape(&pod.metadata.name));
-    format!("/api/v1/namespaces/{namespace}/pods/{name}/status")
-}
-
 pub(crate) fn set_unready(pod: &mut Json) {
     let conditions = pod.pointer_mut("/status/conditions").and_then(Json::as_array_mut);
     for condition in conditions.into_iter().flatten().filter_map(Json::as_object_mut) {
@@ -52,8 +48,12 @@ async fn mark(client: &Client, paths: &[String]) -> Result<(), ApiError> {
 
 /// Withdraws the pods of `nodes` whose kubelets have stopped. Returns the paths of their status.
 pub(crate) async fn withdraw(client: &Client, nodes: &[String]) -> Result<Vec<String>, ApiError> {
-    let (pods, services) = futures::try_join!(client.list(PODS), client.list("/api/v1/services"))?;
-    let paths: Vec<String> = dispensable(nodes, &pods, &services).into_iter().map(path).collect();
+    let objects = ClusterObjects::new(client);
+    let (pods, services) = futures::try_join!(objects.pods(), objects.services())?;
+    let paths: Vec<String> = dispensable(nodes, pods, services)
+        .iter()
+        .map(|pod| format!("{}/status", pod.path()))
+        .collect();
     mark(client, &paths).await?;
     Ok(paths)
 }

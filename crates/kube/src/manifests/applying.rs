@@ -12,7 +12,7 @@ use super::ledger::{Entry, Ledger};
 use super::planning::unknown_kind;
 use super::prediction::{Preparation, changes_specification};
 use super::pruning::{StaleObject, stale_objects};
-use super::readers::Readings;
+use super::readers::{self, Readings};
 use super::rejections::predecessor_remedy;
 use super::releases::{Releases, name_of};
 use super::resolving::resolve;
@@ -43,7 +43,8 @@ pub(crate) async fn apply(
     timeout: Option<Duration>,
     warnings: &mut Vec<String>,
 ) -> Result<(), ApiError> {
-    let (desired, ledger) = retry(|| record(client, set)).await?;
+    let (desired, ledger, warning) = retry(|| record(client, set)).await?;
+    warnings.extend(warning);
     let readings = Box::pin(Readings::start(client, set, &desired)).await;
     let result = Box::pin(apply_recorded(client, set, &desired, ledger, timeout, warnings)).await;
     let finished = match readings {
@@ -52,7 +53,7 @@ pub(crate) async fn apply(
     };
     // The manifests may be what repairs the API, so this must not stop them.
     if let Err(error) = finished {
-        warnings.push(format!("it is unknown whether running pods see the new settings: {error}"));
+        warnings.push(readers::unknown(&error));
     }
     result
 }
@@ -123,11 +124,12 @@ async fn apply_recorded(
     charts::wait(client, &charts, timeout, warnings).await
 }
 
-/// Adds the objects to the ledger before they are created, so that a killed run loses none.
+/// Adds the objects to the ledger before they are created, so that a killed run loses none. Also returns the
+/// warning of [`rollouts::begin`].
 async fn record<'a>(
     client: &Client,
     set: &'a ManifestSet,
-) -> Result<(Vec<Desired<'a>>, Ledger), ApiError> {
+) -> Result<(Vec<Desired<'a>>, Ledger, Option<String>), ApiError> {
     let (desired, recorded) = resolve(client, set).await?;
     let mut ledger = recorded.clone();
     ledger.empty_sources = ledger.next_empty_sources(&set.empty_sources, ledger.entries.is_empty());
@@ -157,22 +159,21 @@ async fn record<'a>(
             None => !ledger.has_started(object),
         };
         if is_edited {
-            let entry = object.name.qualified();
+            let entry = object.name.qualified().to_string();
             // Its rollout would count as complete if the edit left it no node.
             pending.extend(rollouts::stranded_entry(&entry).filter(|_| has_daemons));
             pending.insert(entry);
         }
     }
-    rollouts::begin(client, pending).await?;
-    Ok((desired, ledger))
+    Ok((desired, ledger, rollouts::begin(client, pending).await?))
 }
 
 /// Returns the objects and releases of `set` that can have a rollout, as `Kind namespace/name`.
 pub fn rollout_entries(set: &ManifestSet) -> BTreeSet<String> {
     let mut entries: BTreeSet<_> =
-        set.releases().iter().map(|it| name_of(it).qualified()).collect();
+        set.releases().iter().map(|it| name_of(it).to_string()).collect();
     for Desired { name, object, .. } in set.manifests.iter().map(Desired::new) {
-        entries.extend(rollouts::is_followed(&name).then(|| name.qualified()));
+        entries.extend(rollouts::is_followed(&name).then(|| name.qualified().into()));
         entries.extend(
             charts::is_chart(&object).then(|| rollouts::release_entry(charts::release(&object))),
         );
@@ -250,7 +251,7 @@ impl Applier<'_> {
         }
         self.shared.add(desired, &live);
         Box::pin(successors::check_selector(client, &live, &desired.name, &desired.object)).await?;
-        if let Some(error) = Box::pin(dns_probe::rejection(client, &live, &desired.object)).await {
+        if let Some(error) = Box::pin(dns_probe::rejection(client, &live, &desired.object)).await? {
             let message = format!(
                 "CoreDNS would not start with it ({error}), so it was not applied; correct the manifest"
             );
@@ -319,7 +320,7 @@ async fn prepare(
     live: &Json,
     desired: &Desired<'_>,
 ) -> Result<(), ApiError> {
-    if Preparation::find(client, path, live, &desired.object).await.is_none() {
+    if Preparation::find(client, path, live, &desired.object).await?.is_none() {
         return Ok(());
     }
     let update_path = format!("{path}?fieldManager={FIELD_MANAGER}");

@@ -8,9 +8,11 @@ use std::time::{Duration, Instant};
 use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::Value as Json;
 
+use super::releases::history::History;
+use super::releases::release_name;
 use super::{FIELD_MANAGER, items, text, uid};
 use crate::client::{POLL_INTERVAL, retry};
-use crate::discovery::ObjectName;
+use crate::discovery::{ObjectName, object_path, pods_path};
 use crate::node_metadata::set_annotation;
 use crate::{Client, escape};
 
@@ -42,8 +44,7 @@ pub(super) async fn set_detached(
     detaches: bool,
 ) -> Result<Json, ApiError> {
     let ObjectName { namespace, name, .. } = ObjectName::of(chart);
-    let (namespace, name) = (escape(&namespace), escape(&name));
-    let path = format!("/apis/helm.cattle.io/v1/namespaces/{namespace}/helmcharts/{name}");
+    let path = object_path("helm.cattle.io/v1", "HelmChart", &namespace, &name);
     let edit = |object: &mut Json| {
         set_annotation(object, UNMANAGED, detaches.then(|| FIELD_MANAGER.to_owned()));
     };
@@ -111,8 +112,7 @@ pub(super) struct Installation {
 
 pub(super) async fn job(client: &Client, chart: &Json) -> Result<Option<Json>, ApiError> {
     let ObjectName { namespace, name, .. } = ObjectName::of(chart);
-    let (namespace, name) = (escape(&namespace), escape(&name));
-    client.find(&format!("/apis/batch/v1/namespaces/{namespace}/jobs/helm-install-{name}")).await
+    client.find(&object_path("batch/v1", "Job", &namespace, &format!("helm-install-{name}"))).await
 }
 
 pub(crate) async fn job_state(
@@ -138,11 +138,9 @@ pub(crate) async fn job_state(
             true => JobState::Failed,
         });
     }
-    let namespace = escape(text(&job, "/metadata/namespace"));
+    let pods = pods_path(text(&job, "/metadata/namespace"));
     let selector = escape(&format!("controller-uid={}", uid(&job)));
-    let pods: Vec<Json> = client
-        .list(&format!("/api/v1/namespaces/{namespace}/pods?labelSelector={selector}"))
-        .await?;
+    let pods: Vec<Json> = client.list(&format!("{pods}?labelSelector={selector}")).await?;
     Ok(if !has_condition("Failed") && !pods.iter().any(has_failed) {
         JobState::Running
     } else if aborts && is_release_failed(client, chart).await? {
@@ -163,15 +161,9 @@ fn has_failed(pod: &Json) -> bool {
         })
 }
 
-/// Reads the status of the latest revision, which Helm keeps in the labels of a Secret.
 async fn is_release_failed(client: &Client, chart: &Json) -> Result<bool, ApiError> {
     let (namespace, name) = release(chart);
-    let selector = escape(&format!("owner=helm,name={name}"));
-    let path = format!("/api/v1/namespaces/{}/secrets?labelSelector={selector}", escape(namespace));
-    let revisions: Vec<Json> = client.list(&path).await?;
-    let number = |revision: &&Json| text(revision, "/metadata/labels/version").parse::<u64>().ok();
-    let latest = revisions.iter().max_by_key(number);
-    Ok(latest.is_some_and(|revision| text(revision, "/metadata/labels/status") == "failed"))
+    Ok(History::read(client, &release_name(namespace, name)).await?.status() == "failed")
 }
 
 /// Waits for the Jobs. Fails if Helm has failed, and warns about the Jobs that have no result yet.

@@ -16,15 +16,11 @@ use super::{
     target_ports, text, uid,
 };
 use crate::discovery::{ObjectName, object_path};
-use crate::health::list;
 use crate::maintenance::references::{required_keys, required_objects};
-use crate::objects::{Claim, Node, Pod};
+use crate::objects::{Claim, Pod};
 use crate::workloads::placement::selects;
 use crate::workloads::taken_volumes;
-use crate::{Client, dns_probe, escape};
-
-/// The additions to the Corefile that K3s imports, and the built-in node does not.
-const CUSTOM_DNS: &str = "ConfigMap kube-system/coredns-custom";
+use crate::{Client, ClusterObjects, dns_probe, escape};
 
 /// An object of the manifests, before and after the run. It is null before if it is new.
 pub(super) struct Edit<'a> {
@@ -41,6 +37,8 @@ impl Edit<'_> {
 
 /// What a run applies and deletes.
 pub(super) struct Changes<'a> {
+    /// The cluster before the run.
+    pub(super) objects: &'a ClusterObjects<'a>,
     pub(super) desired: &'a [Desired<'a>],
     pub(super) stale: &'a [StaleObject],
     /// Whether it installs or upgrades charts, which may add objects and adapt workloads.
@@ -48,16 +46,22 @@ pub(super) struct Changes<'a> {
 }
 
 impl Changes<'_> {
+    /// Returns the manifest of the object with these parts.
+    pub(super) fn manifest(&self, kind: &str, namespace: &str, name: &str) -> Option<&Json> {
+        let desired =
+            self.desired.iter().find(|desired| desired.name.qualified().is(kind, namespace, name));
+        desired.map(|desired| &desired.object)
+    }
+
     /// Returns the objects of `kinds` in `namespace` that exist now and will stay.
     pub(super) async fn staying(
         &self,
-        client: &Client,
         kinds: Kinds,
         namespace: &str,
     ) -> Result<Vec<NextObject>, ApiError> {
         let deleted = self.stale.iter().filter(|it| it.is_deleted());
         let leaving = deleted.flat_map(StaleObject::objects).map(uid).collect();
-        next_objects(client, kinds, namespace, &leaving, self.desired).await
+        next_objects(self.objects.client, kinds, namespace, &leaving, self.desired).await
     }
 }
 
@@ -87,18 +91,13 @@ struct Findings {
 }
 
 /// Returns the warnings and refusals for `edits`.
-pub(super) async fn report(
-    client: &Client,
-    edits: &[Edit<'_>],
-    changes: &Changes<'_>,
-) -> ManifestReport {
+pub(super) async fn report(edits: &[Edit<'_>], changes: &Changes<'_>) -> ManifestReport {
     let mut report = ManifestReport::default();
     for edit in edits {
         let mut findings = Findings::default();
         // The manifests may be what repairs the API, so a failure of these reads must not stop them.
-        if let Err(error) = Box::pin(examine(client, edit, changes, &mut findings)).await {
-            let warning = format!("its effect on the running workloads is unknown: {error}");
-            report.warnings.push(edit.desired.message(&warning));
+        if let Err(error) = Box::pin(examine(edit, changes, &mut findings)).await {
+            report.warnings.push(unknown(edit.desired, &error));
         }
         let message = |consequence: &Consequence| edit.desired.message(&consequence.to_string());
         findings.warnings.extend(findings.breakage.take_if(|_| changes.installs_charts));
@@ -112,17 +111,24 @@ pub(super) async fn report(
     report
 }
 
+/// Returns the warning for an object whose effects `error` has hidden.
+pub(super) fn unknown(desired: &Desired<'_>, error: &ApiError) -> String {
+    desired.describe(
+        &ApiError::other(format!("its effect on the running workloads is unknown: {error}")),
+        None,
+    )
+}
+
 async fn examine(
-    client: &Client,
     edit: &Edit<'_>,
     changes: &Changes<'_>,
     Findings { warnings, lost_storage, breakage, certain_breakage }: &mut Findings,
 ) -> Result<(), ApiError> {
-    let Desired { name, .. } = edit.desired;
+    let (Desired { name, .. }, objects) = (edit.desired, changes.objects);
     lost_storage.extend(empty_claim(name, edit.live, edit.next, changes.stale));
     warnings.extend(packaged_object(edit.live));
     if (name.group(), name.kind.as_str()) == ("", "Service") {
-        *certain_breakage = ssh_port::taken(client, edit).await?;
+        *certain_breakage = ssh_port::taken(objects, edit).await?;
     } else {
         *certain_breakage = limits::unusable_limit(edit);
     }
@@ -130,17 +136,17 @@ async fn examine(
         ("batch", "Job") => warnings.extend(failed_job(name, edit.live)),
         ("batch", "CronJob") | ("networking.k8s.io", "Ingress") if edit.changes("/spec") => {
             warnings.extend(blocking_job(edit));
-            warnings.extend(missing_object(client, edit, changes).await?);
-            warnings.extend(ingresses::missing_class(client, edit, changes).await?);
+            warnings.extend(missing_object(edit, changes).await?);
+            warnings.extend(ingresses::missing_class(edit, changes).await?);
         }
         ("apps", "DaemonSet" | "Deployment" | "StatefulSet") => {
             // These come first, so that the failure of another read cannot hide them.
             lost_storage.extend(mounts::other_source(edit.live, edit.next));
-            let replacement = Replacement::read(client, edit).await?;
+            let replacement = Replacement::read(objects, edit).await?;
             lost_storage.extend(mounts::moving_host_path(&replacement));
             *certain_breakage = certain_breakage.take().or_else(|| replacement.cordons());
-            *breakage = replacement.pod_security(client, changes).await;
-            let unknown_key = sub_paths::unknown_key(client, edit, changes).await?;
+            *breakage = replacement.pod_security(changes).await?;
+            let unknown_key = sub_paths::unknown_key(edit, changes).await?;
             // A new workload replaces no working pod.
             if edit.live.is_null() || breakage.is_some() {
                 warnings.extend(unknown_key);
@@ -148,14 +154,17 @@ async fn examine(
                 *breakage = unknown_key;
             }
             warnings.extend(held_by_pause(name, &edit.desired.object, edit.live, edit.next));
-            warnings.extend(stranding(client, edit).await?);
-            warnings.extend(unmeant_scaling(client, edit).await?);
-            warnings.extend(sharing::joined_service(client, edit, changes).await?);
+            warnings.extend(stranding(objects, edit).await?);
+            warnings.extend(unmeant_scaling(objects.client, edit).await?);
+            warnings.extend(sharing::joined_service(edit, changes).await?);
         }
         ("", "PersistentVolumeClaim") if text(edit.live, "/status/phase") != "Bound" => {
             let mut claim = Claim::deserialize(edit.next).unwrap_or_default();
             name.effective_namespace().clone_into(&mut claim.metadata.namespace);
-            if let Some(taken) = taken_volumes::read(client, &claim).await? {
+            if !claim.spec.volume_name.is_empty()
+                && let Some(taken) =
+                    taken_volumes::find(&claim, objects.volumes().await?, objects.pods().await?)
+            {
                 let finding = Consequence { effect: taken.to_string(), remedy: taken.remedy() };
                 if edit.live.is_null() && !taken.users.is_empty() {
                     *certain_breakage = Some(finding);
@@ -165,30 +174,34 @@ async fn examine(
             }
         }
         ("", "ResourceQuota") if edit.changes("/spec") => {
-            warnings.extend(quotas::rejected_workload(client, edit, changes).await?);
+            warnings.extend(quotas::rejected_workload(edit, changes).await?);
         }
         ("", "LimitRange") if edit.changes("/spec") => {
-            match limits::unusable_default(client, edit, changes).await? {
+            match limits::unusable_default(edit, changes).await? {
                 Some((finding, true)) => *certain_breakage = Some(finding),
                 other => warnings.extend(other.map(|(finding, _)| finding)),
             }
         }
         ("", "Service") if edit.changes("/spec/ports") && !edit.live.is_null() => {
-            *breakage = ingresses::lost_port(client, edit, changes).await?;
-            match target_ports::mismatch(client, edit).await? {
+            *breakage = ingresses::lost_port(edit, changes).await?;
+            match target_ports::mismatch(objects, edit).await? {
                 Some((finding, true)) if breakage.is_none() => *breakage = Some(finding),
                 other => warnings.extend(other.map(|(finding, _)| finding)),
             }
         }
-        ("", "ConfigMap") if name.qualified() == CUSTOM_DNS && edit.changes("/data") => {
-            warnings.extend(dns_probe::ignores(client, &name.name).await.then(|| Consequence {
+        // K3s imports these additions to the Corefile, and the built-in node does not.
+        ("", "ConfigMap")
+            if name.qualified().is("ConfigMap", "kube-system", "coredns-custom")
+                && edit.changes("/data") =>
+        {
+            warnings.extend(dns_probe::ignores(objects.client, &name.name).await?.then(|| Consequence {
                 effect: "the CoreDNS of this cluster does not read it".to_owned(),
                 remedy: Remedy::manual(
                     "add its entries to the name servers of the hosts, or set `kubernetes_dns: false` and deploy your own CoreDNS",
                 ),
             }));
         }
-        _ if readers::is_readable(name) => *breakage = lost_key(client, edit, changes).await?,
+        _ if readers::is_readable(name) => *breakage = lost_key(edit, changes).await?,
         _ => {}
     }
     Ok(())
@@ -287,7 +300,6 @@ fn blocking_job(edit: &Edit<'_>) -> Option<Consequence> {
 
 /// No rollout shows that the pods of a `CronJob` cannot start, or that an Ingress leads nowhere.
 async fn missing_object(
-    client: &Client,
     edit: &Edit<'_>,
     changes: &Changes<'_>,
 ) -> Result<Option<Consequence>, ApiError> {
@@ -298,9 +310,13 @@ async fn missing_object(
     let mut required = pod_spec(edit.next).map_or_default(required_objects);
     required.extend(backends(edit.next).map(|it| ("Service", text(it, "/name"))));
     for (kind, name) in required {
-        let qualified = format!("{kind} {namespace}/{name}");
-        if changes.desired.iter().all(|it| it.name.qualified() != qualified)
-            && client.find::<Json>(&object_path("v1", kind, namespace, name)).await?.is_none()
+        if changes.manifest(kind, namespace, name).is_none()
+            && changes
+                .objects
+                .client
+                .find::<Json>(&object_path("v1", kind, namespace, name))
+                .await?
+                .is_none()
         {
             return Ok(Some(Consequence {
                 effect: format!(
@@ -316,12 +332,15 @@ async fn missing_object(
 }
 
 /// The controller of a `DaemonSet` deletes all pods at once from the nodes that it no longer selects.
-async fn stranding(client: &Client, edit: &Edit<'_>) -> Result<Option<Consequence>, ApiError> {
+async fn stranding(
+    objects: &ClusterObjects<'_>,
+    edit: &Edit<'_>,
+) -> Result<Option<Consequence>, ApiError> {
     let moves = edit.changes("/spec/template/spec/nodeSelector")
         || edit.changes("/spec/template/spec/affinity");
     let pod = Pod::of_template(edit.next);
     let Some(pod) = pod.filter(|_| moves && has_ready_daemon(edit.live)) else { return Ok(None) };
-    let nodes: Vec<Node> = list(client, "/api/v1/nodes").await?;
+    let nodes = objects.nodes().await?;
     Ok((!nodes.iter().any(|node| selects(&pod, node))).then(|| Consequence {
         effect: "no node has the labels that it selects now, so it loses all its pods".to_owned(),
         remedy: Remedy::manual("correct its selector, or add those labels to `node_labels`"),
@@ -351,7 +370,7 @@ async fn unmeant_scaling(
     let name = &edit.desired.name;
     let namespace = escape(name.effective_namespace());
     let path = format!("/apis/autoscaling/v1/namespaces/{namespace}/horizontalpodautoscalers");
-    let scalers: Vec<Json> = list(client, &path).await?;
+    let scalers: Vec<Json> = client.list_if_served(&path).await?;
     let scaler = scalers.iter().find(|it| {
         text(it, "/spec/scaleTargetRef/kind") == name.kind
             && text(it, "/spec/scaleTargetRef/name") == name.name
@@ -366,17 +385,13 @@ async fn unmeant_scaling(
 }
 
 /// Describes a workload that would require a key which `edit` removes. Its running pods outlive that.
-async fn lost_key(
-    client: &Client,
-    edit: &Edit<'_>,
-    changes: &Changes<'_>,
-) -> Result<Option<Consequence>, ApiError> {
+async fn lost_key(edit: &Edit<'_>, changes: &Changes<'_>) -> Result<Option<Consequence>, ApiError> {
     let (name, mut lost) = (&edit.desired.name, keys(edit.live));
     lost.retain(|key| !keys(edit.next).contains(key));
     if lost.is_empty() {
         return Ok(None);
     }
-    let workloads = changes.staying(client, WORKLOADS, name.effective_namespace()).await?;
+    let workloads = changes.staying(WORKLOADS, name.effective_namespace()).await?;
     Ok(workloads.iter().find_map(|workload| {
         let key = needed_key(&workload.object, name, &lost)?;
         Some(Consequence {

@@ -1,29 +1,30 @@
 //! Refuses the edits that would end a pod whose claim [is being deleted](crate::workloads::deleted_claims).
 
-use k3sup_rs_cluster::protocol::{ApiError, ManifestReport, ObjectChange, ObjectChangeKind};
+use k3sup_rs_cluster::protocol::{ManifestReport, ObjectChange, ObjectChangeKind};
+use k3sup_rs_core::object_ref::ObjectRef;
+use k3sup_rs_core::observed::ReadError;
 use serde_json::Value as Json;
 
 use super::charts;
 use super::consequences::Edit;
 use super::planning::without_diff;
-use crate::Client;
+use crate::ClusterObjects;
 use crate::discovery::ObjectName;
 use crate::objects::Pod;
-use crate::rollouts::{qualify, read_controllers, release_entry};
+use crate::rollouts::{qualify, release_entry};
 use crate::workloads::{deleted_claims, name_of};
 
 /// Returns a refusal for each such claim that `edits` or the `changes` of releases concern, and a warning for the others.
 pub(super) async fn report(
-    client: &Client,
+    objects: &ClusterObjects<'_>,
     edits: &[Edit<'_>],
     changes: &[ObjectChange],
-) -> Result<ManifestReport, ApiError> {
-    let (mut report, claims) = (ManifestReport::default(), deleted_claims::read(client).await?);
+) -> Result<ManifestReport, ReadError> {
+    let (mut report, claims) = (ManifestReport::default(), objects.deleted_claims().await?);
     if claims.is_empty() {
         return Ok(report);
     }
-    let (pods, controllers) =
-        futures::try_join!(client.list::<Pod>("/api/v1/pods"), read_controllers(client))?;
+    let (pods, controllers) = futures::try_join!(objects.pods(), objects.controllers())?;
     // A release that is upgraded has a change of its own, under the name of its entry.
     let updates = changes.iter().filter(|it| it.kind == ObjectChangeKind::Update);
     let charts = edits.iter().filter(|it| charts::is_chart(it.next) && it.changes("/spec"));
@@ -38,15 +39,15 @@ pub(super) async fn report(
                 && ((kind == "PersistentVolumeClaim" && *name == claim.name)
                     || names_claim(next, &claim.name))
         });
-        let replaces = |workload: &String| {
+        let replaces = |workload: &ObjectRef| {
             let is_upgraded = controllers.iter().any(|(kind, it)| {
-                format!("{kind} {}", it.metadata.qualified_name()) == *workload
+                it.metadata.identity(kind) == *workload
                     && it.metadata.release().is_some_and(|it| upgraded.contains(&release_entry(it)))
             });
             let mut own = edits.iter().filter(|it| it.desired.name.qualified() == *workload);
-            let is_pruned = changes
-                .iter()
-                .any(|it| it.kind == ObjectChangeKind::Delete && qualify(&it.object) == *workload);
+            let is_pruned = changes.iter().any(|it| {
+                it.kind == ObjectChangeKind::Delete && qualify(&it.object) == workload.to_string()
+            });
             is_upgraded
                 || (is_pruned && is_wanted)
                 || own.any(|it| ends_pods_that_need(it.live, it.next, &claim.name))
@@ -59,7 +60,9 @@ pub(super) async fn report(
                     "{workload}: this run would end its pods, but {claim}; {}",
                     claim.remedy()
                 );
-                report.changes.push(without_diff(workload, ObjectChangeKind::Invalid(message)));
+                report
+                    .changes
+                    .push(without_diff(workload.into(), ObjectChangeKind::Invalid(message)));
             }
             None => report.warnings.push(format!("{claim}; {}", claim.remedy())),
         }

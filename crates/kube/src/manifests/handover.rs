@@ -16,6 +16,7 @@ use super::charts::{self, JobState};
 use super::ledger::{Entry, Ledger};
 use super::pruning::{Fate, StaleObject};
 use super::releases::history::History;
+use super::releases::release_name;
 use super::takeover::{Takeovers, release_warning, tool_of};
 use super::{CHARTS_ORIGIN, Desired, FIELD_MANAGER, find, items, readers, text};
 use crate::Client;
@@ -32,7 +33,7 @@ pub(super) async fn decide(
     let mut installing: Vec<&Entry> = ledger.entries.iter().filter(|it| it.installing).collect();
     if !installing.is_empty() {
         let pending = pending::read(client).await?;
-        if installing.iter().all(|entry| !pending.contains(&entry.name.qualified())) {
+        if installing.iter().all(|entry| !pending.contains(&entry.name.qualified().to_string())) {
             installing.clear();
         }
     }
@@ -120,12 +121,7 @@ async fn decide_chart(
         return Ok(());
     }
     let has_objects = takeovers.of_objects(namespace, name).is_some();
-    let release = ObjectName {
-        namespace: namespace.to_owned(),
-        name: name.to_owned(),
-        ..ObjectName::default()
-    };
-    let history = History::read(client, &release).await?;
+    let history = History::read(client, &release_name(namespace, name)).await?;
     let is_installed = has_objects || history.deployed_revision().is_some();
     let live = find(client, discovery, &chart.name).await?.unwrap_or_default().1;
     let is_edited = is_changed(&chart.object, &live);

@@ -7,12 +7,9 @@ use serde_json::Value as Json;
 use super::consequences::{Changes, Consequence, Edit};
 use super::references::{INGRESSES, backends};
 use super::{Desired, charts, items, text};
-use crate::Client;
-use crate::health::list;
 
 /// Describes an Ingress that would lead to a port which `edit` removes from its Service.
 pub(super) async fn lost_port(
-    client: &Client,
     edit: &Edit<'_>,
     changes: &Changes<'_>,
 ) -> Result<Option<Consequence>, ApiError> {
@@ -30,7 +27,7 @@ pub(super) async fn lost_port(
             && has_port(edit.live, backend)
             && !has_port(edit.next, backend)
     };
-    let ingresses = changes.staying(client, INGRESSES, name.effective_namespace()).await?;
+    let ingresses = changes.staying(INGRESSES, name.effective_namespace()).await?;
     Ok(ingresses.iter().find(|it| backends(&it.object).any(is_lost)).map(|ingress| Consequence {
         effect: format!("it would lose the port to which the {} leads", ingress.name),
         remedy: Remedy::manual("change that in the same run, or keep the port"),
@@ -40,7 +37,6 @@ pub(super) async fn lost_port(
 /// Describes an Ingress that names a class which does not exist, although others do. A cluster without any may still be
 /// installing its controller.
 pub(super) async fn missing_class(
-    client: &Client,
     edit: &Edit<'_>,
     changes: &Changes<'_>,
 ) -> Result<Option<Consequence>, ApiError> {
@@ -51,7 +47,8 @@ pub(super) async fn missing_class(
     if class.is_empty() || changes.installs_charts || changes.desired.iter().any(may_add_it) {
         return Ok(None);
     }
-    let classes: Vec<Json> = list(client, "/apis/networking.k8s.io/v1/ingressclasses").await?;
+    let classes: Vec<Json> =
+        changes.objects.client.list_if_served("/apis/networking.k8s.io/v1/ingressclasses").await?;
     let names: Vec<&str> = classes.iter().map(|it| text(it, "/metadata/name")).collect();
     Ok((!names.is_empty() && !names.contains(&class)).then(|| Consequence {
         effect: format!("the cluster has no IngressClass {class}, so no controller serves it"),

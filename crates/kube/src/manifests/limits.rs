@@ -9,7 +9,7 @@ use super::consequences::{Changes, Consequence, Edit};
 use super::items;
 use super::normalizing::pod_pointer;
 use super::references::{WORKLOADS, containers, pod_spec};
-use crate::{Client, quantity};
+use crate::quantity;
 
 /// One block of a file system, which a directory or the first line of a log fills.
 const STORAGE_BYTES_MIN: f64 = 4096.0;
@@ -31,15 +31,13 @@ pub(super) fn unusable_limit(edit: &Edit<'_>) -> Option<Consequence> {
 
 /// Returns the effect of a default of the `LimitRange` of `edit`, and whether a workload would get that default.
 pub(super) async fn unusable_default(
-    client: &Client,
     edit: &Edit<'_>,
     changes: &Changes<'_>,
 ) -> Result<Option<(Consequence, bool)>, ApiError> {
     // The API server has filled in the defaults from `max`.
     let defaults = items(edit.next, "/spec/limits").iter().filter_map(|it| it.get("default"));
     let Some((name, value)) = defaults.flat_map(low_resources).next() else { return Ok(None) };
-    let workloads =
-        changes.staying(client, WORKLOADS, edit.desired.name.effective_namespace()).await?;
+    let workloads = changes.staying(WORKLOADS, edit.desired.name.effective_namespace()).await?;
     let own_limit = format!("/resources/limits/{name}");
     let is_affected = |pod| containers(pod).any(|it| it.pointer(&own_limit).is_none());
     let affected = workloads.iter().find(|it| pod_spec(&it.object).is_some_and(is_affected));

@@ -2,13 +2,13 @@
 
 use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::observed::ReadError;
 use serde_json::Value as Json;
 
 use super::consequences::{Changes, Consequence, Edit};
 use super::{items, text};
-use crate::Client;
-use crate::discovery::collection_path;
-use crate::health::list;
+use crate::ClusterObjects;
+use crate::client::is_outage;
 use crate::maintenance::planning::tolerates_cordon;
 use crate::maintenance::{admission, is_cordoned_by_user};
 use crate::objects::{Node, PersistentVolume, Pod, PodVolume};
@@ -28,19 +28,24 @@ pub(super) struct Replacement {
 }
 
 impl Replacement {
-    pub(super) async fn read(client: &Client, edit: &Edit<'_>) -> Result<Self, ApiError> {
+    pub(super) async fn read(
+        objects: &ClusterObjects<'_>,
+        edit: &Edit<'_>,
+    ) -> Result<Self, ReadError> {
         if edit.live.is_null() || !edit.changes("/spec/template") {
             return Ok(Self::default());
         }
-        let name = &edit.desired.name;
-        let path = collection_path("v1", "Pod", name.effective_namespace());
-        let (mut pods, nodes, volumes) = futures::try_join!(
-            list::<Pod>(client, &path),
-            list(client, "/api/v1/nodes"),
-            list(client, "/api/v1/persistentvolumes")
-        )?;
-        pods.retain(|pod| pod.is_ready() && name_of(pod) == Some(name.qualified()));
-        Ok(Self { workload: edit.next.clone(), pods, nodes, volumes })
+        let name = Some(edit.desired.name.qualified());
+        let (pods, nodes, volumes) =
+            futures::try_join!(objects.pods(), objects.nodes(), objects.volumes())?;
+        let pods =
+            pods.iter().filter(|pod| pod.is_ready() && name_of(pod) == name).cloned().collect();
+        Ok(Self {
+            workload: edit.next.clone(),
+            pods,
+            nodes: nodes.to_vec(),
+            volumes: volumes.to_vec(),
+        })
     }
 
     /// Returns the pod that takes the place of `present`. That of a `StatefulSet` gets the same claims.
@@ -69,12 +74,21 @@ impl Replacement {
     /// object of this run.
     pub(super) async fn pod_security(
         &self,
-        client: &Client,
         changes: &Changes<'_>,
-    ) -> Option<Consequence> {
-        let namespace = &self.ending_first().first()?.metadata.namespace;
-        let error = admit(client, namespace, &admission::new_pod(&self.workload)?).await.err()?;
-        let (_, violation) = error.message.split_once("violates PodSecurity ")?;
+    ) -> Result<Option<Consequence>, ApiError> {
+        let Some((present, next)) =
+            self.ending_first().first().zip(admission::new_pod(&self.workload))
+        else {
+            return Ok(None);
+        };
+        let namespace = &present.metadata.namespace;
+        let rejection = match admit(changes.objects.client, namespace, &next).await {
+            Err(error) if is_outage(&error) => return Err(error),
+            result => result.err().map_or_default(|error| error.message),
+        };
+        let Some((_, violation)) = rejection.split_once("violates PodSecurity ") else {
+            return Ok(None);
+        };
         // The same run may relax the level.
         let level = "/metadata/labels/pod-security.kubernetes.io~1enforce";
         let mut own = changes
@@ -82,10 +96,10 @@ impl Replacement {
             .iter()
             .filter(|it| it.name.kind == "Namespace" && it.name.name == *namespace);
         let stays = own.all(|it| violation.starts_with(&format!("\"{}:", text(&it.object, level))));
-        stays.then(|| Consequence {
+        Ok(stays.then(|| Consequence {
             effect: format!("its old pod would end, and the new one violates PodSecurity {violation}"),
             remedy: Remedy::manual(format!("give the pod those settings, or lower the level in the labels of the namespace {namespace}")),
-        })
+        }))
     }
 
     /// Describes the cordons of the user that leave one of their successors no node. The pods of a `DaemonSet` tolerate cordons.

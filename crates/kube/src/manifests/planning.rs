@@ -22,7 +22,7 @@ use super::takeover::SharedObjects;
 use super::{Desired, deleted_claims, handover, is_invalid, readers, services, text, uid};
 use crate::client::is_transient;
 use crate::discovery::Discovery;
-use crate::{Client, escape};
+use crate::{Client, ClusterObjects, escape};
 
 /// The number of objects that are compared in parallel.
 const CONCURRENCY: usize = 16;
@@ -127,16 +127,17 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
     }
     report.changes.extend(releases.changes);
     report.warnings.extend(releases.warnings);
+    report.warnings.extend(comparisons.iter().filter_map(Comparison::unknown_effect));
     let edits: Vec<Edit<'_>> = comparisons.iter().filter_map(Comparison::edit).collect();
-    let changes = Changes { desired: &desired, stale: &stale, installs_charts };
-    let mut effects = Box::pin(consequences::report(client, &edits, &changes)).await;
-    let claims = Box::pin(deleted_claims::report(client, &edits, &report.changes)).await?;
+    let objects = &ClusterObjects::new(client);
+    let changes = Changes { objects, desired: &desired, stale: &stale, installs_charts };
+    let mut effects = Box::pin(consequences::report(&edits, &changes)).await;
+    let claims = Box::pin(deleted_claims::report(objects, &edits, &report.changes)).await?;
     effects.changes.extend(claims.changes);
     effects.warnings.extend(claims.warnings);
     if effects.changes.is_empty() {
-        report
-            .warnings
-            .extend(Box::pin(readers::predict(client, &edits)).await.unwrap_or_default());
+        let missed = Box::pin(readers::predict(objects, &edits)).await;
+        report.warnings.extend(missed.unwrap_or_else(|error| vec![readers::unknown(&error)]));
     }
     report.changes.extend(effects.changes);
     report.warnings.extend(effects.warnings);
@@ -228,6 +229,14 @@ impl Comparison<'_> {
             Err(_) => return None,
         };
         Some(Edit { desired: self.desired, live: self.live.as_ref().unwrap_or(&Json::Null), next })
+    }
+
+    /// Returns the warning for an object that has no [`Self::edit`] to judge, because its dry run has failed.
+    fn unknown_effect(&self) -> Option<String> {
+        let is_unknown = |error: &&ApiError| {
+            is_transient(error) && !is_invalid(error) && self.rejection.is_none()
+        };
+        Some(consequences::unknown(self.desired, self.result.as_ref().err().filter(is_unknown)?))
     }
 
     fn change(

@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 use super::unchanged::is_applied;
 use super::{account, apply_path, is_invalid, ownership, text};
 use crate::Client;
-use crate::client::retry;
+use crate::client::{is_outage, retry};
 
 /// The next object and the API server's warnings, or the reason why the manifest is rejected.
 pub(super) type DryRun = Result<(Json, Vec<String>), ApiError>;
@@ -25,13 +25,15 @@ impl Preparation {
         path: &str,
         live: &Json,
         desired: &Json,
-    ) -> Option<Self> {
-        ownership::prepared(live, desired)?;
-        let error = validate_alone(client, path, desired).await;
+    ) -> Result<Option<Self>, ApiError> {
+        if ownership::prepared(live, desired).is_none() {
+            return Ok(None);
+        }
+        let error = validate_alone(client, path, desired).await?;
         // A manifest that only adds fields to an object must not take over the other fields.
         let is_partial = error.as_ref().is_some_and(|it| it.message.contains("Required value"));
         let replaced = ownership::replaced_manifest(live, desired);
-        (!is_partial).then_some(Self { is_valid_alone: error.is_none(), replaced })
+        Ok((!is_partial).then_some(Self { is_valid_alone: error.is_none(), replaced }))
     }
 }
 
@@ -47,7 +49,10 @@ pub(super) async fn predict(
         _ => dry_run(client, path, desired).await,
     };
     let Some(live) = live else { return (result, None) };
-    let preparation = Preparation::find(client, path, live, desired).await;
+    let preparation = match Preparation::find(client, path, live, desired).await {
+        Ok(preparation) => preparation,
+        Err(error) => return (Err(error), None),
+    };
     if let (Some(_), Ok((applied, _))) = (&preparation, &mut result) {
         account::correct_dry_run(applied, live, desired);
     }
@@ -74,10 +79,16 @@ pub(super) async fn dry_run(client: &Client, path: &str, object: &Json) -> DryRu
 
 /// Returns the reason why `object` would be invalid if nothing existed at `path`. The API server
 /// validates a new object before it finds that the name is taken.
-pub(super) async fn validate_alone(client: &Client, path: &str, object: &Json) -> Option<ApiError> {
-    let (collection, _) = path.rsplit_once('/')?;
-    let result = client.write(ApiVerb::Create, &format!("{collection}?dryRun=All"), object).await;
-    result.err().filter(is_invalid)
+pub(super) async fn validate_alone(
+    client: &Client,
+    path: &str,
+    object: &Json,
+) -> Result<Option<ApiError>, ApiError> {
+    let collection = path.rsplit_once('/').map_or(path, |(collection, _)| collection);
+    match client.write(ApiVerb::Create, &format!("{collection}?dryRun=All"), object).await {
+        Err(error) if is_outage(&error) && !is_invalid(&error) => Err(error),
+        result => Ok(result.err().filter(is_invalid)),
+    }
 }
 
 /// Tries `object` in the place of the live one, without any of that one's fields. If this is invalid too, the edit

@@ -6,9 +6,7 @@ use serde_json::Value as Json;
 
 use super::consequences::{Changes, Consequence, Edit};
 use super::references::{WORKLOADS, containers, pod_spec};
-use crate::Client;
 use crate::discovery::collection_path;
-use crate::health::list;
 
 /// The entries of a quota that every container must set, each with its field there (Kubernetes' documentation,
 /// "Resource Quotas").
@@ -23,18 +21,22 @@ const REQUIRED: [(&str, &str); 6] = [
 
 /// Returns the warning for the quota of `edit`, unless a `LimitRange` may supply the missing values.
 pub(super) async fn rejected_workload(
-    client: &Client,
     edit: &Edit<'_>,
     changes: &Changes<'_>,
 ) -> Result<Option<Consequence>, ApiError> {
     let namespace = edit.desired.name.effective_namespace();
     let mut names = changes.desired.iter().map(|it| &it.name);
     if names.any(|it| it.kind == "LimitRange" && it.effective_namespace() == namespace)
-        || !list::<Json>(client, &collection_path("v1", "LimitRange", namespace)).await?.is_empty()
+        || !changes
+            .objects
+            .client
+            .list_if_served::<Json>(&collection_path("v1", "LimitRange", namespace))
+            .await?
+            .is_empty()
     {
         return Ok(None);
     }
-    let workloads = changes.staying(client, WORKLOADS, namespace).await?;
+    let workloads = changes.staying(WORKLOADS, namespace).await?;
     Ok(workloads.iter().find_map(|workload| {
         let field = missing_field(edit.next, pod_spec(&workload.object)?)?;
         Some(Consequence {

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_cluster::protocol::{ApiError, ManifestSet};
+use k3sup_rs_core::object_ref::ObjectRef;
 use serde::Deserialize as _;
 use serde_json::Value as Json;
 
@@ -14,33 +15,32 @@ use super::consequences::Edit;
 use super::prediction::dry_run;
 use super::unchanged::is_applied;
 use super::{Desired, charts, items, text};
-use crate::discovery::{ObjectName, object_path};
-use crate::health::list;
+use crate::discovery::{ObjectName, object_path, pods_path};
 use crate::objects::Pod;
 use crate::rollouts::{outdated, pending};
-use crate::{Client, escape, workloads};
+use crate::{Client, ClusterObjects, workloads};
 
 /// The kinds that pods read, each with the start of the names of the fields that refer to it.
 const KINDS: [(&str, &str); 2] = [("ConfigMap", "configMap"), ("Secret", "secret")];
 
-/// Objects by their `Kind namespace/name`. One that does not exist is null.
-type Contents = BTreeMap<String, Json>;
+/// The contents of objects. One that does not exist is null.
+type Contents = BTreeMap<ObjectRef, Json>;
 
 /// A container that has read an object.
 struct Reader {
     container_id: String,
-    object: ObjectName,
+    object: ObjectRef,
     /// The only key that it has read, unless it has read all.
     key: Option<String>,
 }
 
 impl Reader {
     fn entry(&self) -> String {
-        outdated::entry(&self.object.qualified(), &self.container_id)
+        outdated::entry(&self.object.to_string(), &self.container_id)
     }
 
     fn path(&self) -> String {
-        let ObjectName { kind, namespace, name, .. } = &self.object;
+        let ObjectRef { kind, namespace, name } = &self.object;
         object_path("v1", kind, namespace, name)
     }
 
@@ -52,8 +52,7 @@ impl Reader {
 
     /// Returns whether it would read something else from `after` than from `before`.
     fn misses_edit(&self, before: &Contents, after: &Contents) -> bool {
-        let name = self.object.qualified();
-        let versions = before.get(&name).zip(after.get(&name));
+        let versions = before.get(&self.object).zip(after.get(&self.object));
         versions.is_some_and(|(old, new)| !new.is_null() && self.values(old) != self.values(new))
     }
 }
@@ -78,12 +77,7 @@ fn readers(pod: &Json) -> Vec<Reader> {
             for (kind, field) in KINDS {
                 let mounted = mounted_keys(pod, container, field, has_finished);
                 for (name, key) in variable_keys(container, field).into_iter().chain(mounted) {
-                    let object = ObjectName {
-                        api_version: "v1".to_owned(),
-                        kind: kind.to_owned(),
-                        namespace: namespace.to_owned(),
-                        name: name.to_owned(),
-                    };
+                    let object = ObjectRef::new(kind, namespace, name);
                     let container_id = text(status, "/containerID").to_owned();
                     readers.push(Reader { container_id, object, key: key.map(str::to_owned) });
                 }
@@ -141,8 +135,7 @@ async fn read_pods(
 ) -> Result<(Vec<Pod>, Vec<Reader>), ApiError> {
     let (mut pods, mut all) = (Vec::new(), Vec::new());
     for namespace in namespaces {
-        let path = format!("/api/v1/namespaces/{}/pods", escape(namespace));
-        for object in list::<Json>(client, &path).await? {
+        for object in client.list::<Json>(&pods_path(namespace)).await? {
             let pod = Pod::deserialize(&object).unwrap_or_default();
             if workloads::name_of(&pod).is_some() {
                 all.extend(readers(&object));
@@ -153,8 +146,16 @@ async fn read_pods(
     Ok((pods, all))
 }
 
+/// Returns the warning that stands in for theirs after a failed read.
+pub(super) fn unknown(error: &ApiError) -> String {
+    format!("it is unknown whether running pods see the new settings: {error}")
+}
+
 /// Returns the warnings that would follow `edits`.
-pub(super) async fn predict(client: &Client, edits: &[Edit<'_>]) -> Result<Vec<String>, ApiError> {
+pub(super) async fn predict(
+    objects: &ClusterObjects<'_>,
+    edits: &[Edit<'_>],
+) -> Result<Vec<String>, ApiError> {
     let (mut before, mut after) = (Contents::new(), Contents::new());
     let (mut namespaces, mut replaced) = (BTreeSet::new(), BTreeSet::new());
     for &Edit { desired: Desired { name, .. }, live, next } in edits {
@@ -166,13 +167,13 @@ pub(super) async fn predict(client: &Client, edits: &[Edit<'_>]) -> Result<Vec<S
             before.insert(name.qualified(), live.clone());
             after.insert(name.qualified(), next.clone());
         } else if live.pointer("/spec/template") != next.pointer("/spec/template") {
-            replaced.insert(name.qualified());
+            replaced.insert(name.qualified().to_string());
         }
     }
-    let (pods, readers) = read_pods(client, namespaces).await?;
+    let (pods, readers) = read_pods(objects.client, namespaces).await?;
     let missing = readers.iter().filter(|it| it.misses_edit(&before, &after));
     let entries: BTreeSet<String> = missing.map(Reader::entry).collect();
-    let mut warnings = outdated::read(client, &entries, &pods).await?;
+    let mut warnings = outdated::read(objects, &entries, &pods).await?;
     warnings.retain(|workload, _| !replaced.contains(workload));
     Ok(warnings.values().map(|warning| format!("after this run, {warning}")).collect())
 }
@@ -195,7 +196,8 @@ impl Readings {
         desired: &[Desired<'_>],
     ) -> Result<Option<Self>, ApiError> {
         let own = desired.iter().filter(|it| it.left_alone.is_none() && is_readable(&it.name));
-        let own: BTreeMap<String, &Desired<'_>> = own.map(|it| (it.name.qualified(), it)).collect();
+        let own: BTreeMap<ObjectRef, &Desired<'_>> =
+            own.map(|it| (it.name.qualified(), it)).collect();
         let of_charts: BTreeSet<&str> = desired
             .iter()
             .filter(|it| charts::is_chart(&it.object))
@@ -210,16 +212,17 @@ impl Readings {
         }
         let (_, mut readers) = read_pods(client, namespaces).await?;
         readers.retain(|Reader { object, .. }| {
-            own.contains_key(&object.qualified()) || of_charts.contains(object.namespace.as_str())
+            own.contains_key(object) || of_charts.contains(object.namespace.as_str())
         });
         let before = read_contents(client, &readers).await?;
         let mut after = Contents::new();
         for reader in &readers {
-            let name = reader.object.qualified();
+            let name = reader.object.clone();
             if let Some((desired, live)) = own.get(&name).zip(before.get(&name))
                 && !after.contains_key(&name)
                 && !is_applied(&desired.object, live)
             {
+                // An invalid manifest edits nothing, and `finish` records what this misses.
                 let next = dry_run(client, &reader.path(), &desired.object).await;
                 after.insert(name, next.unwrap_or_default().0);
             }
@@ -250,8 +253,8 @@ impl Readings {
 }
 
 async fn read_contents(client: &Client, readers: &[Reader]) -> Result<Contents, ApiError> {
-    let paths: BTreeMap<String, String> =
-        readers.iter().map(|it| (it.object.qualified(), it.path())).collect();
+    let paths: BTreeMap<ObjectRef, String> =
+        readers.iter().map(|it| (it.object.clone(), it.path())).collect();
     let mut contents = Contents::new();
     for (name, path) in paths {
         contents.insert(name, client.find::<Json>(&path).await?.unwrap_or_default());
@@ -280,7 +283,7 @@ mod tests {
         let contents = |edited: char| {
             let [a, b, c] = ['a', 'b', 'c'].map(|key| (key == edited).to_string());
             let object = json!({ "data": { "a": a, "b": b }, "binaryData": { "c": c } });
-            Contents::from([("ConfigMap shop/c".to_owned(), object)])
+            Contents::from([("ConfigMap shop/c".into(), object)])
         };
         let readers = readers(&pod);
         let is_missed =

@@ -6,9 +6,8 @@ use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::{Desired, items, text, uid};
-use crate::discovery::{ObjectName, collection_path};
-use crate::health::list;
-use crate::{Client, escape};
+use crate::Client;
+use crate::discovery::{ObjectName, collection_path, pods_path};
 
 /// Kinds, each with its API.
 pub(super) type Kinds = &'static [(&'static str, &'static str)];
@@ -43,13 +42,16 @@ pub(super) async fn next_objects(
     let is_whole = |object: &Json| pod_spec(object).is_some() || backends(object).next().is_some();
     let mut objects = Vec::new();
     for (kind, api) in kinds {
-        let mut all: Vec<Json> = list(client, &collection_path(api, kind, namespace)).await?;
+        let mut all: Vec<Json> =
+            client.list_if_served(&collection_path(api, kind, namespace)).await?;
         all.retain(|live| !leaving.contains(&uid(live)));
         for live in all {
             let name = text(&live, "/metadata/name");
-            let qualified = format!("{kind} {namespace}/{name}");
+
             let manifest = desired.iter().find(|it| {
-                it.left_alone.is_none() && it.name.qualified() == qualified && is_whole(&it.object)
+                it.left_alone.is_none()
+                    && it.name.qualified().is(kind, namespace, name)
+                    && is_whole(&it.object)
             });
             let name = format!("{kind} {name}");
             objects
@@ -94,8 +96,7 @@ pub(super) async fn pod_that_needs(
     if fields_for(&object.kind).is_empty() || !object.group().is_empty() {
         return Ok(None);
     }
-    let path = format!("/api/v1/namespaces/{}/pods", escape(&object.namespace));
-    let pods: Vec<Json> = client.list(&path).await?;
+    let pods: Vec<Json> = client.list(&pods_path(&object.namespace)).await?;
     let pod = pods.iter().find(|pod| {
         !leaving.contains(&uid(pod))
             && pod.pointer("/metadata/deletionTimestamp").is_none()

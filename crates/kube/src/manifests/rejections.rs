@@ -66,7 +66,7 @@ impl Rejection {
                 && dry_run(client, path, object).await.is_err_and(|again| again == *error);
             return is_conflict.then_some(Self::ForeignField);
         }
-        if !error.is("Invalid") || validate_alone(client, path, object).await.is_some() {
+        if !error.is("Invalid") || validate_alone(client, path, object).await != Ok(None) {
             return None;
         }
         let is_editable = dry_run_replacement(client, path, object).await.is_ok();

@@ -48,7 +48,9 @@ async fn forget_failed_jobs(client: &Client, ledger: &mut Ledger) -> Result<(), 
     }
     let pending = pending::read(client).await?;
     for entry in &mut ledger.entries {
-        if failure_entry(&entry.name.qualified()).is_some_and(|it| pending.contains(&it)) {
+        if failure_entry(&entry.name.qualified().to_string())
+            .is_some_and(|it| pending.contains(&it))
+        {
             entry.digest = None;
         }
     }

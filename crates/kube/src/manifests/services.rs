@@ -15,6 +15,7 @@ use super::pruning::{StaleObject, reason_to_keep};
 use super::{items, releases, text, uid};
 use crate::Client;
 use crate::client::retry;
+use crate::cluster_objects::SERVICES;
 use crate::discovery::ObjectName;
 
 fn is_service(object: &Json) -> bool {
@@ -77,7 +78,7 @@ pub(super) async fn find_taken_port(
     if wanted.is_empty() {
         return Ok(None);
     }
-    let all: Vec<Json> = retry(|| client.list("/api/v1/services")).await?;
+    let all: Vec<Json> = retry(|| client.list(SERVICES)).await?;
     for holder in &all {
         let Some(port) = wanted.iter().find(|port| has_node_port(holder, **port)) else { continue };
         // The items of a list have no kind.

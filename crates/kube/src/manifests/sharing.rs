@@ -8,14 +8,11 @@ use super::consequences::{Changes, Consequence, Edit};
 use super::references::WORKLOADS;
 use super::successors::{POD_LABELS, selects};
 use super::text;
-use crate::Client;
 use crate::discovery::collection_path;
-use crate::health::list;
 
 /// Returns the warning for a workload whose new labels match the Service of another workload. That may be a canary,
 /// or a worker whose manifest was copied together with its labels.
 pub(super) async fn joined_service(
-    client: &Client,
     edit: &Edit<'_>,
     changes: &Changes<'_>,
 ) -> Result<Option<Consequence>, ApiError> {
@@ -23,23 +20,19 @@ pub(super) async fn joined_service(
         return Ok(None);
     }
     let namespace = edit.desired.name.effective_namespace();
-    let live: Vec<Json> = list(client, &collection_path("v1", "Service", namespace)).await?;
+    let live: Vec<Json> =
+        changes.objects.client.list_if_served(&collection_path("v1", "Service", namespace)).await?;
     let joined =
         live.iter().filter(|it| text(it, "/spec/clusterIP") != "None" && !selects(it, edit.live));
     let next = joined.map(|service| {
-        let qualified = format!("Service {namespace}/{}", text(service, "/metadata/name"));
-        changes
-            .desired
-            .iter()
-            .find(|it| it.name.qualified() == qualified)
-            .map_or(service, |it| &it.object)
+        changes.manifest("Service", namespace, text(service, "/metadata/name")).unwrap_or(service)
     });
     let services: Vec<&Json> = next.filter(|service| selects(service, edit.next)).collect();
     if services.is_empty() {
         return Ok(None);
     }
     let own_name = format!("{} {}", edit.desired.name.kind, edit.desired.name.name);
-    let workloads = changes.staying(client, WORKLOADS, namespace).await?;
+    let workloads = changes.staying(WORKLOADS, namespace).await?;
     Ok(services.iter().find_map(|service| {
         let other = workloads.iter().find(|it| it.name != own_name && selects(service, &it.object))?;
         Some(Consequence {

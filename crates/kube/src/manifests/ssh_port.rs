@@ -3,39 +3,36 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::observed::ReadError;
 use serde::Deserialize as _;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 
 use super::consequences::{Consequence, Edit};
-use crate::Client;
-use crate::health::list;
-use crate::objects::{Node, Service};
-use crate::workloads::list_controllers;
+use crate::ClusterObjects;
+use crate::objects::Service;
 
 /// An SSH server speaks first, and at once.
 const GREETING_TIME: Duration = Duration::from_secs(1);
 
 /// Describes a node whose SSH server would no longer be reached after `edit` of a Service.
 pub(super) async fn taken(
-    client: &Client,
+    objects: &ClusterObjects<'_>,
     edit: &Edit<'_>,
-) -> Result<Option<Consequence>, ApiError> {
+) -> Result<Option<Consequence>, ReadError> {
     let next = Service::deserialize(edit.next).unwrap_or_default();
     if !edit.changes("/spec") || !is_exposed(&next) {
         return Ok(None);
     }
-    let (nodes, services, daemons) = futures::try_join!(
-        list::<Node>(client, "/api/v1/nodes"),
-        list::<Service>(client, "/api/v1/services"),
-        list_controllers(client, "DaemonSet"),
-    )?;
+    let (nodes, services, controllers) =
+        futures::try_join!(objects.nodes(), objects.services(), objects.controllers())?;
     // K3s's ServiceLB opens the ports on every node. Other implementations have addresses of their own.
-    let has_service_lb = daemons.iter().any(|it| it.metadata.name.starts_with("svclb-"));
+    let has_service_lb = controllers
+        .iter()
+        .any(|(kind, set)| *kind == "DaemonSet" && set.metadata.name.starts_with("svclb-"));
     let mut candidates = Vec::new();
-    for node in &nodes {
+    for node in nodes {
         let Some(address) = node.internal_ip() else { continue };
         // A Service that has the port already may lead to an SSH server of its own, as that of Gitea does.
         let taken: Vec<u16> =

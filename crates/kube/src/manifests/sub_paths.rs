@@ -8,7 +8,6 @@ use serde_json::Value as Json;
 use super::consequences::{Changes, Consequence, Edit, keys};
 use super::references::{containers, pod_spec};
 use super::{items, text};
-use crate::Client;
 use crate::discovery::object_path;
 
 /// The kind and the name of an object, and the key that a container mounts.
@@ -38,18 +37,16 @@ pub(super) fn mounted_keys(workload: &Json) -> Vec<Mount<'_>> {
 
 /// Returns the effect of a key that the workload of `edit` newly mounts, and that its object lacks.
 pub(super) async fn unknown_key(
-    client: &Client,
     edit: &Edit<'_>,
     changes: &Changes<'_>,
 ) -> Result<Option<Consequence>, ApiError> {
     let (namespace, earlier) = (edit.desired.name.effective_namespace(), mounted_keys(edit.live));
     for (kind, name, key) in mounted_keys(edit.next).into_iter().filter(|it| !earlier.contains(it))
     {
-        let qualified = format!("{kind} {namespace}/{name}");
-        let desired = changes.desired.iter().find(|it| it.name.qualified() == qualified);
-        let live = client.find::<Json>(&object_path("v1", kind, namespace, name)).await?;
-        let known: Vec<&str> =
-            desired.map(|it| &it.object).into_iter().chain(&live).flat_map(keys).collect();
+        let desired = changes.manifest(kind, namespace, name);
+        let live =
+            changes.objects.client.find::<Json>(&object_path("v1", kind, namespace, name)).await?;
+        let known: Vec<&str> = desired.into_iter().chain(&live).flat_map(keys).collect();
         // A controller may still have to fill an empty object.
         if !known.is_empty() && !known.contains(&key) {
             return Ok(Some(Consequence {

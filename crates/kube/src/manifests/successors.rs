@@ -11,11 +11,12 @@ use serde_json::{Value as Json, json};
 use super::pruning::{StaleObject, postpone_deletions};
 use super::{Desired, text};
 use crate::client::retry;
-use crate::discovery::ObjectName;
+use crate::cluster_objects::PODS;
+use crate::discovery::{ObjectName, pods_path};
 use crate::objects::Pod;
 use crate::rollouts::{backends, pending};
-use crate::watch::{PODS, Watch};
-use crate::{Client, escape, workloads};
+use crate::watch::Watch;
+use crate::{Client, ClusterObjects, workloads};
 
 /// The time that a successor gets despite a known cause.
 const FAILURE_TIME: Duration = Duration::from_secs(30);
@@ -48,16 +49,17 @@ pub(super) async fn wait(
             if new.name.effective_namespace() == name.effective_namespace() {
                 services.iter().any(|it| selects(it, &new.object))
             } else {
-                is_move(old, &new.name) && pending.contains(&new.name.qualified())
+                is_move(old, &new.name) && pending.contains(&new.name.qualified().to_string())
             }
         });
-        pairs.extend(successors.map(|new| (name.qualified(), new.name.qualified())));
+        pairs.extend(successors.map(|new| (name.qualified().into(), new.name.qualified().into())));
     }
     if pairs.is_empty() {
         return Ok(());
     }
     let (started_at, mut pods) = (Instant::now(), Watch::start(client, PODS).await);
-    while let Some(new) = unready(&pairs, &retry(|| workloads::read(client)).await?) {
+    let states = || async { Ok(workloads::read(&ClusterObjects::new(client)).await?) };
+    while let Some(new) = unready(&pairs, &retry(states).await?) {
         let patience = if new.cause() == WorkloadCause::Starting { timeout } else { FAILURE_TIME };
         if started_at.elapsed() >= patience {
             let advice =
@@ -67,7 +69,7 @@ pub(super) async fn wait(
         }
         pods.changed().await;
     }
-    while let Some(reason) = closed_port(client, &pairs).await? {
+    while let Some(reason) = retry(|| closed_port(client, &pairs)).await? {
         if started_at.elapsed() >= timeout {
             return Err(ApiError::other(format!(
                 "nothing is pruned, because {reason}. Correct that and run the command again; to \
@@ -92,14 +94,15 @@ async fn closed_port(
     client: &Client,
     pairs: &[(String, String)],
 ) -> Result<Option<String>, ApiError> {
-    let (_, mut pods, services) = retry(|| workloads::read_objects(client)).await?;
-    pods.retain(Pod::is_ready);
+    let objects = ClusterObjects::new(client);
+    let (pods, services) = futures::try_join!(objects.pods(), objects.services())?;
     let is_old = |pod: &&Pod| {
-        workloads::name_of(pod).is_some_and(|name| pairs.iter().any(|(old, _)| *old == name))
+        workloads::name_of(pod)
+            .is_some_and(|name| pairs.iter().any(|(old, _)| *old == name.to_string()))
     };
-    for service in &services {
+    for service in services {
         let (old, new): (Vec<_>, Vec<_>) =
-            service.pods(&pods).into_iter().flatten().partition(is_old);
+            pods.iter().filter(|pod| pod.is_ready() && service.selects(pod)).partition(is_old);
         let Some(successor) = new.iter().find_map(|pod| workloads::name_of(pod)) else { continue };
         if let Some(port) = backends::closed_port(service, &old, &new).await {
             return Ok(Some(format!(
@@ -127,8 +130,7 @@ pub(super) async fn check_selector(
     {
         return Ok(());
     }
-    let path = format!("/api/v1/namespaces/{}/pods", escape(name.effective_namespace()));
-    let pods: Vec<Pod> = client.list(&path).await?;
+    let pods: Vec<Pod> = client.list(&pods_path(name.effective_namespace())).await?;
     let selected = |service: &Json| -> Vec<&Pod> {
         pods.iter().filter(|pod| matches(service, &json!(pod.metadata.labels))).collect()
     };
@@ -137,7 +139,10 @@ pub(super) async fn check_selector(
         return Ok(());
     }
     let successor = match new.into_iter().find_map(workloads::name_of) {
-        Some(name) => workloads::read(client).await?.into_iter().find(|it| it.name == name),
+        Some(name) => workloads::read(&ClusterObjects::new(client))
+            .await?
+            .into_iter()
+            .find(|state| state.name == name.to_string()),
         None => None,
     };
     let cause = successor.map_or_default(|state| format!(": {state}"));

@@ -12,7 +12,6 @@ use serde_json::Value as Json;
 use super::{CHARTS_ORIGIN, Desired, items, text};
 use crate::Client;
 use crate::discovery::group_path;
-use crate::health::list;
 
 const FLUX: &str = "Flux";
 const ARGO_CD: &str = "Argo CD";
@@ -70,10 +69,11 @@ impl Takeovers {
     pub(super) async fn read(client: &Client) -> Result<Self, ApiError> {
         let paths = COLLECTIONS
             .map(|path| format!("{path}?labelSelector=app.kubernetes.io%2Fmanaged-by%3DHelm"));
-        let lists = try_join_all(paths.iter().map(|path| list::<Json>(client, path))).await?;
+        let lists =
+            try_join_all(paths.iter().map(|path| client.list_if_served::<Json>(path))).await?;
         let objects = lists.into_iter().flatten().filter(|it| tool_of(it).is_some()).collect();
         let flux_releases = match group_path(client, "helm.toolkit.fluxcd.io").await? {
-            Some(path) => list(client, &format!("{path}/helmreleases")).await?,
+            Some(path) => client.list_if_served(&format!("{path}/helmreleases")).await?,
             None => Vec::new(),
         };
         Ok(Self { objects, flux_releases })

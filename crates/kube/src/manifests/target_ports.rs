@@ -1,26 +1,25 @@
 //! Finds an edit of a Service's `targetPort` that its running pods do not match. The Service changes at
 //! once, but the pods only in the course of their rollout, which may also fail.
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::observed::ReadError;
 use serde::Deserialize as _;
 
 use super::consequences::{Consequence, Edit};
+use crate::ClusterObjects;
 use crate::objects::{Pod, Service};
-use crate::{Client, escape};
 
 /// Returns the effect of `edit` on the pods that serve now, and whether it is certain.
 pub(super) async fn mismatch(
-    client: &Client,
+    objects: &ClusterObjects<'_>,
     edit: &Edit<'_>,
-) -> Result<Option<(Consequence, bool)>, ApiError> {
+) -> Result<Option<(Consequence, bool)>, ReadError> {
     let [old, new] = [edit.live, edit.next].map(|it| Service::deserialize(it).unwrap_or_default());
     if old.spec.selector != new.spec.selector {
         return Ok(None);
     }
-    let path = format!("/api/v1/namespaces/{}/pods", escape(&old.metadata.namespace));
-    let mut pods: Vec<Pod> = client.list(&path).await?;
-    pods.retain(|pod| old.selects(pod) && pod.is_ready());
+    let serving = objects.pods().await?.iter().filter(|pod| old.selects(pod) && pod.is_ready());
+    let pods: Vec<Pod> = serving.cloned().collect();
     Ok(find(&old, &new, &pods))
 }
 

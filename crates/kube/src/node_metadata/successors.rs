@@ -16,6 +16,7 @@ use super::{
 };
 use crate::Client;
 use crate::client::retry;
+use crate::cluster_objects::NODES;
 use crate::json::{items, text};
 use crate::objects::Labels;
 
@@ -238,7 +239,7 @@ pub async fn save_node_metadata(
     successor: &Successor,
     is_check: bool,
 ) -> Result<Vec<String>, ApiError> {
-    let nodes: Vec<Json> = retry(|| client.list("/api/v1/nodes")).await?;
+    let nodes: Vec<Json> = retry(|| client.list(NODES)).await?;
     let records = retry(|| read(client)).await?;
     let Some(record) = Record::next(&nodes, name, records.get(name), successor) else {
         return Ok(Vec::new());
@@ -278,7 +279,7 @@ pub(super) async fn hand_over(client: &Client, desired: &[NodeMetadata]) -> Resu
     if records.is_empty() {
         return Ok(());
     }
-    let nodes: Vec<Json> = retry(|| client.list("/api/v1/nodes")).await?;
+    let nodes: Vec<Json> = retry(|| client.list(NODES)).await?;
     for Handover { predecessor, successor, record } in due(records, &nodes, desired) {
         let path = format!("{}?fieldManager={FIELD_MANAGER}", node_path(&successor));
         client.update(&path, |node| record.add_to(node)).await?;

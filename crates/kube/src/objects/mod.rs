@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use k3sup_rs_cluster::health::NodeState;
+use k3sup_rs_core::object_ref::ObjectRef;
 use serde::Deserialize;
 
 pub(crate) use self::controllers::{Controller, Event, Job, Lease, LeaseSpec};
@@ -71,6 +72,11 @@ impl Metadata {
     /// Returns `namespace/name`.
     pub(crate) fn qualified_name(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
+    }
+
+    /// Returns the identity of the object, which is of this `kind`.
+    pub(crate) fn identity(&self, kind: &str) -> ObjectRef {
+        ObjectRef::new(kind, &self.namespace, &self.name)
     }
 
     /// Returns the time since the object's creation.
@@ -236,6 +242,11 @@ impl Node {
         })
     }
 
+    /// Returns all its addresses and host names.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = &str> {
+        self.status.addresses.iter().map(|entry| entry.address.as_str())
+    }
+
     /// Returns the node's first internal address.
     pub fn internal_ip(&self) -> Option<&str> {
         let internal = self.status.addresses.iter().find(|address| address.kind == "InternalIP");
@@ -367,7 +378,7 @@ pub(crate) struct PodStatus {
     #[serde(rename = "podIP")]
     pub(crate) pod_ip: String,
     #[serde(rename = "podIPs")]
-    pod_ips: Vec<PodAddress>,
+    pod_ips: Vec<Address>,
     conditions: Vec<Condition>,
     init_container_statuses: Vec<ContainerStatus>,
     container_statuses: Vec<ContainerStatus>,
@@ -375,7 +386,7 @@ pub(crate) struct PodStatus {
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-struct PodAddress {
+struct Address {
     ip: String,
 }
 
@@ -424,6 +435,11 @@ impl Pod {
     /// Parses the template of a Deployment, `StatefulSet` or `DaemonSet`.
     pub(crate) fn of_template(workload: &serde_json::Value) -> Option<Self> {
         Self::deserialize(workload.pointer("/spec/template")?).ok()
+    }
+
+    /// Returns its path in the API.
+    pub(crate) fn path(&self) -> String {
+        crate::discovery::object_path("v1", "Pod", &self.metadata.namespace, &self.metadata.name)
     }
 
     pub(crate) fn containers(&self) -> impl Iterator<Item = &ContainerStatus> {
@@ -626,7 +642,7 @@ pub(crate) fn has_labels(labels: &Labels, required: &Labels) -> bool {
 pub(crate) mod samples {
     use serde_json::{Value as Json, json};
 
-    use super::{Node, Pod};
+    use super::{DisruptionBudget, Node, Pod};
 
     pub(crate) fn parse<T: serde::de::DeserializeOwned>(object: Json) -> T {
         serde_json::from_value(object).unwrap()
@@ -636,6 +652,14 @@ pub(crate) mod samples {
         parse(json!({
             "metadata": { "name": name, "labels": { "kubernetes.io/hostname": name } },
             "status": { "conditions": [{ "type": "Ready", "status": "True" }] },
+        }))
+    }
+
+    pub(crate) fn budget(name: &str, app: &str, allowed: i64) -> DisruptionBudget {
+        parse(json!({
+            "metadata": { "name": name, "namespace": "shop" },
+            "spec": { "selector": { "matchExpressions": [{ "key": "app", "operator": "In", "values": [app] }] } },
+            "status": { "disruptionsAllowed": allowed, "currentHealthy": 2, "desiredHealthy": 2 - allowed },
         }))
     }
 

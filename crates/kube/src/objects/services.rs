@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde::Deserialize;
 
 use super::controllers::InvolvedObject;
-use super::{Labels, Metadata, Object, Pod, Unread, has_labels};
+use super::{Address, Labels, Metadata, Object, Pod, has_labels};
 
 pub(crate) type Service = Object<ServiceSpec, ServiceStatus>;
 
@@ -78,7 +78,7 @@ pub(crate) struct ServiceStatus {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct LoadBalancerStatus {
-    ingress: Vec<Unread>,
+    ingress: Vec<Address>,
 }
 
 impl Service {
@@ -120,6 +120,12 @@ impl Service {
         Some(SocketAddr::new(self.spec.cluster_ip.parse().ok()?, port))
     }
 
+    /// Returns whether clients reach it at `address`, which is that of a node.
+    pub(crate) fn uses_node_address(&self, address: &str) -> bool {
+        self.spec.kind == "NodePort"
+            || self.status.load_balancer.ingress.iter().any(|ingress| ingress.ip == address)
+    }
+
     /// Returns whether it asks for an external address, and has none.
     pub(crate) fn awaits_load_balancer(&self) -> bool {
         self.is_load_balancer()
@@ -137,21 +143,15 @@ pub(crate) struct Endpoints {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct EndpointSubset {
-    addresses: Vec<EndpointAddress>,
+    addresses: Vec<Address>,
     ports: Vec<ServicePort>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct EndpointAddress {
-    ip: String,
 }
 
 impl Endpoints {
     /// Returns the ready endpoints, each with its first port.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.subsets.iter().flat_map(|subset| {
-            let endpoint = |it: &EndpointAddress| {
+            let endpoint = |it: &Address| {
                 Some(SocketAddr::new(it.ip.parse().ok()?, subset.ports.first()?.port))
             };
             subset.addresses.iter().filter_map(endpoint)

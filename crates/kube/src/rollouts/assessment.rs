@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use k3sup_rs_cluster::health::{NodeState, Rollout, RolloutState, WorkloadCause};
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::object_ref::ObjectRef;
+use k3sup_rs_core::observed::ReadError;
 
+use crate::ClusterObjects;
 use crate::objects::{
     Controller, Event, Job, Metadata, NetworkPolicy, Pod, Service, TargetPort, age,
 };
@@ -62,7 +65,21 @@ fn manual_update_advice(set: &Controller, pods: &[&Pod]) -> Option<String> {
     Some(format!("; with `OnDelete`, that pod keeps its former revision until you {deletion}"))
 }
 
-impl Situation<'_> {
+impl<'a> Situation<'a> {
+    pub(super) async fn observe(
+        objects: &'a ClusterObjects<'_>,
+        nodes: &'a [NodeState],
+    ) -> Result<Self, ReadError> {
+        Ok(Self {
+            nodes,
+            pods: objects.pods().await?,
+            services: objects.services().await?,
+            controllers: objects.controllers().await?,
+            events: objects.warnings().await?,
+            policies: objects.policies().await?,
+        })
+    }
+
     /// Returns whether any pod can run. That is not so in a lab, or before the user installs a CNI plugin.
     pub(super) fn runs_pods(&self) -> bool {
         self.nodes.iter().any(|node| node.problem.is_none())
@@ -100,16 +117,16 @@ impl Situation<'_> {
         })?;
         let state = RolloutState::Failed("has lost its pods, because no node fits it".to_owned());
         (set.is_observed() && set.desired() == 0)
-            .then(|| self.rollout(format!("{kind} {namespace}/{name}"), &[], state))
+            .then(|| self.rollout(&set.metadata.identity(kind), &[], state))
     }
 
     /// Returns the rollout of a Deployment that K3s creates itself. It fails only if a pod cannot get its image,
     /// or has started and does not serve: a later step may add a node for it, and its download may be slow.
     pub(super) fn packaged(&self, namespace: &str, name: &str) -> Rollout {
-        let object = format!("Deployment {namespace}/{name}");
+        let object = ObjectRef::new("Deployment", namespace, name);
         let Some(mut rollout) = self.object("Deployment", namespace, name) else {
             let state = RolloutState::Degraded("has not been created by K3s".to_owned());
-            return self.rollout(object, &[], state);
+            return self.rollout(&object, &[], state);
         };
         let pods = self.pods_of(&object);
         let lacks_node =
@@ -122,8 +139,8 @@ impl Situation<'_> {
         rollout
     }
 
-    fn pods_of(&self, workload: &str) -> Vec<&Pod> {
-        let is_own = |pod: &&Pod| pod.is_live() && name_of(pod).is_some_and(|it| it == workload);
+    fn pods_of(&self, workload: &ObjectRef) -> Vec<&Pod> {
+        let is_own = |pod: &&Pod| pod.is_live() && name_of(pod).as_ref() == Some(workload);
         self.pods.iter().filter(is_own).collect()
     }
 
@@ -162,7 +179,7 @@ impl Situation<'_> {
     }
 
     /// Describes `object`, whose text for `state` does not name it yet.
-    fn rollout(&self, object: String, pods: &[&Pod], state: RolloutState) -> Rollout {
+    fn rollout(&self, object: &ObjectRef, pods: &[&Pod], state: RolloutState) -> Rollout {
         let mut rollout = Rollout::default();
         let has_failure = pods.iter().any(|pod| pod.failure().is_some());
         rollout.has_failure = has_failure || matches!(state, RolloutState::Failed(_));
@@ -177,12 +194,12 @@ impl Situation<'_> {
         rollout.progress = ready().count();
         rollout.ready_for = ready().map(|pod| pod.readiness_age()).min();
         rollout.has_crashed = pods.iter().any(|pod| problems::has_crashed(pod));
-        rollout.object = object;
+        rollout.object = object.to_string();
         rollout
     }
 
     fn controller(&self, kind: &str, controller: &Controller) -> Rollout {
-        let object = format!("{kind} {}", controller.metadata.qualified_name());
+        let object = controller.metadata.identity(kind);
         let pods = self.pods_of(&object);
         let rejection =
             controller.replica_failure().map(|it| (WorkloadCause::Cluster, it.to_owned()));
@@ -222,7 +239,7 @@ impl Situation<'_> {
                 format!("; each new pod must first be ready for {seconds} s (`minReadySeconds`)")
             }));
         }
-        let mut rollout = self.rollout(object, &pods, state);
+        let mut rollout = self.rollout(&object, &pods, state);
         rollout.is_unobserved = !controller.is_observed();
         rollout.progress += controller.status.updated_replicas;
         rollout.has_crashed &= !controller.spec.paused;
@@ -236,13 +253,13 @@ impl Situation<'_> {
         let mut pods = service.pods(self.pods).unwrap_or_default();
         pods.retain(|pod| pod.is_live());
         let serves = pods.iter().any(|pod| pod.is_ready());
-        let suffix = format!(" {}", service.metadata.qualified_name());
+        let object = service.metadata.identity("Service");
         let namesake = self
             .pods
             .iter()
             .filter(|pod| pod.is_live())
             .filter_map(name_of)
-            .find(|it| it.ends_with(&suffix));
+            .find(|workload| workload.path() == object.path());
         let state = if let Some(workload) =
             namesake.filter(|_| pods.is_empty() && !service.spec.selector.is_empty())
         {
@@ -258,9 +275,9 @@ impl Situation<'_> {
         } else {
             RolloutState::Pending(with_reason("has no ready pod", self.problem(&pods).as_ref()))
         };
-        let object = format!("Service {}", service.metadata.qualified_name());
-        let mut rollout = self.rollout(object, &pods, state);
-        rollout.backends = pods.iter().filter_map(|pod| name_of(pod)).collect();
+
+        let mut rollout = self.rollout(&object, &pods, state);
+        rollout.backends = pods.iter().filter_map(|pod| name_of(pod)).map(String::from).collect();
         // A network policy or a local traffic policy may turn away the server that tests the ports.
         let is_open = service.spec.internal_traffic_policy != "Local"
             && self.policies.iter().all(|it| it.metadata.namespace != service.metadata.namespace);
@@ -288,7 +305,7 @@ impl Situation<'_> {
             _ if pod.is_ready() => RolloutState::Complete,
             _ => RolloutState::Pending(with_reason("is not ready", problem.as_ref())),
         };
-        self.rollout(format!("Pod {}", pod.metadata.qualified_name()), &[pod], state)
+        self.rollout(&pod.metadata.identity("Pod"), &[pod], state)
     }
 
     /// A Job may run for hours, so it only has to start.
@@ -310,8 +327,7 @@ impl Situation<'_> {
                 self.problem(&pods).as_ref(),
             )),
         };
-        let mut rollout =
-            self.rollout(format!("Job {}", job.metadata.qualified_name()), &pods, state);
+        let mut rollout = self.rollout(&job.metadata.identity("Job"), &pods, state);
         rollout.has_crashed &= job.holds("Complete").is_none();
         rollout
     }

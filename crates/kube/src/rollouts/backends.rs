@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use k3sup_rs_cluster::health::RefusedShare;
+use k3sup_rs_core::object_ref::ObjectRef;
 use tokio::net::TcpStream;
 
 use crate::objects::{NetworkPolicy, Pod, Service, ServicePort};
@@ -29,7 +30,7 @@ pub(crate) async fn refused_shares(
     services: &[Service],
     pods: &[Pod],
     policies: &[NetworkPolicy],
-    only: Option<&str>,
+    only: Option<&ObjectRef>,
 ) -> Vec<RefusedShare> {
     let mut tests = Vec::new();
     for service in services.iter().filter(|it| it.address(0).is_some()) {
@@ -39,7 +40,7 @@ pub(crate) async fn refused_shares(
         }
         let mut pods = service.pods(pods).unwrap_or_default();
         pods.retain(|pod| pod.is_ready() && pod.is_live());
-        let workloads: BTreeSet<String> = pods.iter().filter_map(|pod| name_of(pod)).collect();
+        let workloads: BTreeSet<ObjectRef> = pods.iter().filter_map(|pod| name_of(pod)).collect();
         let tested = workloads.into_iter().filter(|it| only.is_none_or(|only| only == it));
         tests.extend(tested.map(|workload| refused_share(service, pods.clone(), workload)));
     }
@@ -49,7 +50,7 @@ pub(crate) async fn refused_shares(
 async fn refused_share(
     service: &Service,
     pods: Vec<&Pod>,
-    workload: String,
+    workload: ObjectRef,
 ) -> Option<RefusedShare> {
     let (own, others): (Vec<_>, Vec<_>) =
         pods.into_iter().partition(|pod| name_of(pod).is_some_and(|it| it == workload));
@@ -58,8 +59,8 @@ async fn refused_share(
     }
     for port in service.spec.ports.iter().filter(|port| port.protocol == "TCP") {
         if refuses(&own, port).await && accepts(&others, port).await {
-            let service = format!("Service {}", service.metadata.qualified_name());
-            return Some(RefusedShare::new(workload, service, port.port));
+            let service = service.metadata.identity("Service");
+            return Some(RefusedShare::new(workload.into(), service.into(), port.port));
         }
     }
     None

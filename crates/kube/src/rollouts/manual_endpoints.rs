@@ -3,7 +3,6 @@
 use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::advice::Remedy;
 
-use crate::health::list;
 use crate::objects::{EndpointSlice, Service};
 use crate::{Client, escape};
 
@@ -24,7 +23,7 @@ pub(super) async fn read_problem(
         escape(&service.metadata.namespace),
         escape(&service.metadata.name)
     );
-    Ok(problem(service, list(client, &path).await?))
+    Ok(problem(service, client.list_if_served(&path).await?))
 }
 
 fn problem(service: &Service, mut slices: Vec<EndpointSlice>) -> Option<String> {

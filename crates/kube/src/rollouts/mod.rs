@@ -16,39 +16,35 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::health::{Applications, Rollout, RolloutState};
 use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::object_ref::ObjectRef;
 use serde_json::Value as Json;
 
 use self::assessment::Situation;
 use crate::client::retry;
-use crate::discovery::{ObjectName, object_path};
-use crate::health::list;
+use crate::discovery::{ObjectName, object_path, pods_path};
 use crate::manifests::charts;
-use crate::objects::{Controller, Job, Node, Pod};
-use crate::workloads::{
-    self, CONTROLLERS, SERVICES, WARNINGS, deleted_claims, list_controllers, stale_addresses,
-};
-use crate::{Client, escape};
+use crate::objects::{Controller, Job};
+use crate::workloads::{self, CONTROLLERS, deleted_claims, stale_addresses};
+use crate::{Client, ClusterObjects};
 
 /// The kind of the entries for releases that the built-in node installs.
 pub(crate) const RELEASE: &str = "Helm release";
 
 /// Returns `Kind namespace/name` for an object of which a server has sent only the displayed [`ObjectName`].
 pub fn qualify(displayed: &str) -> String {
-    let (kind, path) = displayed.split_once(' ').unwrap_or_default();
-    let (namespace, name) = path.split_once('/').unwrap_or(("", path));
-    let [kind, namespace, name] = [kind, namespace, name].map(str::to_owned);
-    ObjectName { kind, namespace, name, ..ObjectName::default() }.qualified()
+    let ObjectRef { kind, namespace, name } = displayed.into();
+    ObjectName { kind, namespace, name, ..ObjectName::default() }.qualified().into()
 }
 
 /// Returns the entry of the release with this namespace and name.
 pub(crate) fn release_entry((namespace, name): (&str, &str)) -> String {
-    format!("{RELEASE} {namespace}/{name}")
+    ObjectRef::new(RELEASE, namespace, name).into()
 }
 
 /// Returns the entry by which later runs remember that the object `entry` has lost all its pods, if it is a `DaemonSet`.
 /// Any other one may have no pods on purpose.
 pub fn stranded_entry(entry: &str) -> Option<String> {
-    (split(entry).0 == "DaemonSet").then(|| format!("Stranded {entry}"))
+    (ObjectRef::from(entry).kind == "DaemonSet").then(|| format!("Stranded {entry}"))
 }
 
 /// Returns the entry by which later runs remember that `port` of `service` was open before an edit. The entry of
@@ -76,7 +72,7 @@ pub const PACKAGED_DNS: &str = "Packaged Deployment kube-system/coredns";
 /// Returns the entry by which later runs remember that `object` has failed, if it is a Job. One that removes
 /// itself would otherwise count as done.
 pub fn failure_entry(object: &str) -> Option<String> {
-    object.starts_with("Job ").then(|| format!("Failed {object}"))
+    (ObjectRef::from(object).kind == "Job").then(|| format!("Failed {object}"))
 }
 
 /// Returns whether the objects of this kind have a rollout.
@@ -90,92 +86,73 @@ pub(crate) fn is_followed(name: &ObjectName) -> bool {
     }
 }
 
-/// Splits `Kind namespace/name` into its three parts.
-fn split(entry: &str) -> (&str, &str, &str) {
-    let (kind, rest) = entry.rsplit_once(' ').unwrap_or_default();
-    let (namespace, name) = rest.split_once('/').unwrap_or_default();
-    (kind, namespace, name)
+fn path(object: &ObjectRef, api: &str) -> String {
+    object_path(api, &object.kind, &object.namespace, &object.name)
 }
 
-fn path(entry: &str, api: &str) -> String {
-    let (kind, namespace, name) = split(entry);
-    object_path(api, kind, namespace, name)
-}
-
-/// Records `entries` before their objects are applied, together with what the Services select until then.
-pub(crate) async fn begin(client: &Client, mut entries: BTreeSet<String>) -> Result<(), ApiError> {
-    if !entries.is_empty() {
-        let read =
-            || async { futures::try_join!(list(client, SERVICES), read_controllers(client)) };
-        // The control node refuses a run that cannot list them, unless the user accepts that.
-        let (services, controllers) = retry(read).await.unwrap_or_default();
-        entries.extend(selections::entries(&services, &controllers));
-    }
-    pending::record(client, &entries, &BTreeSet::new()).await
+/// Records `entries` before their objects are applied, together with what the Services select until then. Returns a
+/// warning if that is unknown: the control node refuses such a run, unless the user accepts it.
+pub(crate) async fn begin(
+    client: &Client,
+    mut entries: BTreeSet<String>,
+) -> Result<Option<String>, ApiError> {
+    let selections = || async {
+        let objects = ClusterObjects::new(client);
+        let (services, controllers) =
+            futures::try_join!(objects.services(), objects.controllers())?;
+        Ok(selections::entries(services, controllers))
+    };
+    let selections = if entries.is_empty() { Ok(BTreeSet::new()) } else { retry(selections).await };
+    entries.extend(selections.iter().flatten().cloned());
+    pending::record(client, &entries, &BTreeSet::new()).await?;
+    Ok(selections
+        .err()
+        .map(|error| format!("it is unknown whether the Services keep their pods: {error}")))
 }
 
 /// Reads the applications and their pending rollouts.
-pub(crate) async fn read(client: &Client) -> Result<Applications, ApiError> {
-    let ((nodes, pods, services), record) =
-        futures::try_join!(workloads::read_objects(client), pending::Record::read(client))?;
-    let mut applications = Applications {
-        workloads: workloads::read_with(client, &nodes, &pods, &services).await?,
-        outdated: outdated::read(client, &record.outdated, &pods).await?,
-        stale_pods: stale_addresses::find(&pods, &nodes),
-        ..Applications::default()
-    };
-    if !record.pending.is_empty() {
-        let controllers = read_controllers(client).await?;
-        let situation = Situation {
-            nodes: &nodes,
-            pods: &pods,
-            services: &services,
-            controllers: &controllers,
-            events: &list(client, WARNINGS).await?,
-            policies: &list(client, "/apis/networking.k8s.io/v1/networkpolicies").await?,
-        };
-        for entry in record.pending {
-            let mut rollouts = assess(client, &situation, &entry).await?;
-            // An entry whose objects are gone has nothing left to wait for.
-            rollouts.resize_with(rollouts.len().max(1), Rollout::default);
-            for mut rollout in rollouts {
-                rollout.entry.clone_from(&entry);
-                if rollout.state == RolloutState::Complete
-                    && let Some(share) = backends::refused_shares(
-                        situation.services,
-                        situation.pods,
-                        situation.policies,
-                        Some(&rollout.object),
-                    )
-                    .await
-                    .first()
-                {
-                    let problem = format!("{share}; {}", share.remedy());
-                    // A chart may select pods that it does not mean to reach, which its user cannot correct.
-                    let is_own = rollout.object == entry;
-                    rollout.state = if is_own {
-                        RolloutState::Pending(problem)
-                    } else {
-                        RolloutState::Degraded(problem)
-                    };
-                }
-                applications.rollouts.push(rollout);
-            }
+pub(crate) async fn read(objects: &ClusterObjects<'_>) -> Result<Applications, ApiError> {
+    let (workloads, record) =
+        futures::join!(workloads::read(objects), pending::Record::read(objects.client));
+    let (workloads, record) = (workloads?, record?);
+    let (nodes, pods) = (objects.node_states().await?, objects.pods().await?);
+    let mut rollouts = Vec::new();
+    for entry in record.pending {
+        let situation = Situation::observe(objects, &nodes).await?;
+        let mut parts = assess(objects.client, &situation, &entry).await?;
+        // An entry whose objects are gone has nothing left to wait for.
+        parts.resize_with(parts.len().max(1), Rollout::default);
+        for mut rollout in parts {
+            rollout.entry.clone_from(&entry);
+            test_shares(&situation, &mut rollout).await;
+            rollouts.push(rollout);
         }
     }
-    applications.nodes = nodes;
-    Ok(applications)
+    Ok(Applications {
+        outdated: outdated::read(objects, &record.outdated, pods).await?,
+        stale_pods: stale_addresses::find(pods, &nodes),
+        nodes,
+        workloads,
+        rollouts,
+    })
 }
 
-/// Returns each controller with its kind.
-pub(crate) async fn read_controllers(
-    client: &Client,
-) -> Result<Vec<(&'static str, Controller)>, ApiError> {
-    let mut controllers = Vec::new();
-    for kind in CONTROLLERS {
-        controllers.extend(list_controllers(client, kind).await?.into_iter().map(|it| (kind, it)));
+/// Holds back a complete `rollout` whose workload refuses its share of a Service's requests.
+async fn test_shares(situation: &Situation<'_>, rollout: &mut Rollout) {
+    if rollout.state != RolloutState::Complete {
+        return;
     }
-    Ok(controllers)
+    let (Situation { services, pods, policies, .. }, object) =
+        (situation, rollout.object.as_str().into());
+    if let Some(share) =
+        backends::refused_shares(services, pods, policies, Some(&object)).await.first()
+    {
+        let problem = format!("{share}; {}", share.remedy());
+        // A chart may select pods that it does not mean to reach, which its user cannot correct.
+        let is_own = rollout.object == rollout.entry;
+        rollout.state =
+            if is_own { RolloutState::Pending(problem) } else { RolloutState::Degraded(problem) };
+    }
 }
 
 async fn assess(
@@ -186,25 +163,24 @@ async fn assess(
     if let Some((service, workload)) = selections::parse(entry) {
         return Ok(selections::failure(situation, service, workload).into_iter().collect());
     }
-    let (kind, namespace, name) = split(entry);
+    let object @ ObjectRef { kind, namespace, name } = &ObjectRef::from(entry);
     if let Some((_, port)) = parse_port_entry(entry) {
         let service = situation.object("Service", namespace, name);
         return Ok(service.map(|it| only_port(it, port)).into_iter().collect());
     }
-    Ok(match kind {
+    Ok(match kind.as_str() {
         _ if entry == PACKAGED_DNS => vec![situation.packaged(namespace, name)],
         RELEASE => situation.release(namespace, name),
         "Stranded DaemonSet" => situation.stranded(namespace, name).into_iter().collect(),
         "HelmChart" => {
-            let path = path(entry, "helm.cattle.io/v1");
+            let path = path(object, "helm.cattle.io/v1");
             let Some(chart) = client.find::<Json>(&path).await? else { return Ok(Vec::new()) };
             let (namespace, name) = charts::release(&chart);
             let mut rollouts = situation.release(namespace, name);
             let problem = charts::job_state(client, &chart, None).await?.problem(&chart);
             if let Some(problem) = problem.filter(|_| situation.runs_pods()) {
-                let mut job = Rollout::default();
-                (job.object, job.state) = (entry.to_owned(), RolloutState::Pending(problem));
-                rollouts.push(job);
+                let state = RolloutState::Pending(problem);
+                rollouts.push(Rollout { object: entry.to_owned(), state, ..Rollout::default() });
             }
             rollouts
         }
@@ -219,7 +195,7 @@ async fn assess(
             rollout.into_iter().collect()
         }
         "Job" => {
-            let job = client.find::<Job>(&path(entry, "batch/v1")).await?;
+            let job = client.find::<Job>(&path(object, "batch/v1")).await?;
             job.iter().map(|job| situation.job(job)).collect()
         }
         _ => situation.object(kind, namespace, name).into_iter().collect(),
@@ -239,24 +215,25 @@ fn only_port(service: Rollout, port: u16) -> Rollout {
     }
 }
 
-/// Deletes the stuck pod of the `StatefulSet` called `entry`, if it has one. Returns a note for the user.
+/// Deletes the stuck pod of the `StatefulSet` called `name`, if it has one. Returns a note for the user.
 pub(crate) async fn replace_stuck_pod(
     client: &Client,
-    entry: &str,
+    name: &ObjectRef,
 ) -> Result<Option<String>, ApiError> {
-    let Some(set) = client.find::<Controller>(&path(entry, "apps/v1")).await? else {
+    let Some(set) = client.find::<Controller>(&path(name, "apps/v1")).await? else {
         return Ok(None);
     };
-    let collection = format!("/api/v1/namespaces/{}/pods", escape(&set.metadata.namespace));
-    let (nodes, pods) =
-        futures::try_join!(client.list::<Node>("/api/v1/nodes"), client.list::<Pod>(&collection))?;
-    let nodes: Vec<_> = nodes.iter().map(Node::state).collect();
-    let Some(pod) = assessment::stuck_pod(&set, &pods, &nodes) else { return Ok(None) };
-    if deleted_claims::used_by(&deleted_claims::read(client).await?, pod).is_some() {
+    let (objects, pods) =
+        (ClusterObjects::new(client), client.list(&pods_path(&name.namespace)).await?);
+    let Some(pod) = assessment::stuck_pod(&set, &pods, &objects.node_states().await?) else {
+        return Ok(None);
+    };
+    if deleted_claims::used_by(&deleted_claims::find(objects.claims().await?, &pods), pod).is_some()
+    {
         return Ok(None);
     }
-    client.delete(&format!("{collection}/{}", escape(&pod.metadata.name))).await?;
-    Ok(Some(replacement_note(entry, &pod.metadata.name)))
+    client.delete(&pod.path()).await?;
+    Ok(Some(replacement_note(&name.to_string(), &pod.metadata.name)))
 }
 
 /// Explains why `pod` of the `StatefulSet` called `entry` was deleted.

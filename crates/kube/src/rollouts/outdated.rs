@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_cluster::health::DeletedClaim;
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::object_ref::ObjectRef;
+use k3sup_rs_core::observed::ReadError;
 
-use super::{read_controllers, split};
-use crate::Client;
+use crate::ClusterObjects;
+
 use crate::objects::{Controller, Pod};
 use crate::workloads::{deleted_claims, name_of};
 
 /// A pod that has missed an edit, if possible an unready one, and the edited objects, by the name of each workload.
-type Findings<'a> = BTreeMap<String, (&'a Pod, BTreeSet<&'a str>)>;
+type Findings<'a> = BTreeMap<ObjectRef, (&'a Pod, BTreeSet<&'a str>)>;
 
 /// Returns the line of the cluster's record for a container that has missed an edit of `object`.
 pub(crate) fn entry(object: &str, container_id: &str) -> String {
@@ -21,17 +22,17 @@ pub(crate) fn entry(object: &str, container_id: &str) -> String {
 
 /// Returns a warning for each workload that still has one of the containers in `entries`.
 pub(crate) async fn read(
-    client: &Client,
+    objects: &ClusterObjects<'_>,
     entries: &BTreeSet<String>,
     pods: &[Pod],
-) -> Result<BTreeMap<String, String>, ApiError> {
+) -> Result<BTreeMap<String, String>, ReadError> {
     let findings = find(entries, pods);
     if findings.is_empty() {
         return Ok(BTreeMap::new());
     }
     let (controllers, claims) =
-        futures::try_join!(read_controllers(client), deleted_claims::read(client))?;
-    Ok(describe(findings, &controllers, pods, &claims))
+        futures::try_join!(objects.controllers(), objects.deleted_claims())?;
+    Ok(describe(findings, controllers, pods, &claims))
 }
 
 pub(super) fn find<'a>(entries: &'a BTreeSet<String>, pods: &'a [Pod]) -> Findings<'a> {
@@ -58,10 +59,10 @@ pub(super) fn describe(
 ) -> BTreeMap<String, String> {
     let mut warnings = BTreeMap::new();
     for (workload, (pod, objects)) in findings {
-        let (kind, namespace, name) = split(&workload);
-        let controller = controllers.iter().find(|(its_kind, it)| {
-            *its_kind == kind && it.metadata.namespace == namespace && it.metadata.name == name
-        });
+        let ObjectRef { kind, namespace, name } = &workload;
+        let controller = controllers
+            .iter()
+            .find(|(kind, controller)| controller.metadata.identity(kind) == workload);
         let deletion = Remedy::delete_object(namespace, "Pod", &pod.metadata.name)
             .then(Remedy::manual("replace any other pods in the same way, one at a time"));
         let is_own = |it: &&Pod| name_of(it).is_some_and(|it| it == workload);
@@ -88,7 +89,7 @@ pub(super) fn describe(
             "the pods of {workload} keep the old values of {}, which they read only when they start; to apply the change, {step}",
             Vec::from_iter(objects).join(" and ")
         );
-        warnings.insert(workload, warning);
+        warnings.insert(workload.into(), warning);
     }
     warnings
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::health::{Rollout, RolloutState};
+use k3sup_rs_core::object_ref::ObjectRef;
 
 use super::assessment::Situation;
 use crate::objects::{Controller, Service, has_labels};
@@ -20,9 +21,10 @@ pub(super) fn entries(
 ) -> BTreeSet<String> {
     let mut entries = BTreeSet::new();
     for (kind, controller) in controllers.iter().filter(|(_, it)| it.status.ready_replicas > 0) {
-        let workload = controller.metadata.qualified_name();
-        entries.extend(services.iter().filter(|it| selects(it, controller)).map(|service| {
-            format!("Service {}{SEPARATOR}{kind} {workload}", service.metadata.qualified_name())
+        let workload = controller.metadata.identity(kind);
+        let selecting = services.iter().filter(|service| selects(service, controller));
+        entries.extend(selecting.map(|service| {
+            format!("{}{SEPARATOR}{workload}", service.metadata.identity("Service"))
         }));
     }
     entries
@@ -51,15 +53,15 @@ pub(super) fn failure(
     workload: Option<&str>,
 ) -> Option<Rollout> {
     let Situation { controllers, pods, .. } = situation;
-    let (_, namespace, name) = super::split(object);
-    let service = situation.find_service(namespace, name)?;
-    let is_former = |(kind, it): &&(&str, Controller)| {
-        it.desired() > 0 && workload == Some(&format!("{kind} {}", it.metadata.qualified_name()))
+    let (name, former_name) = (ObjectRef::from(object), workload.map(ObjectRef::from));
+    let service = situation.find_service(&name.namespace, &name.name)?;
+    let is_former = |(kind, controller): &&(&str, Controller)| {
+        controller.desired() > 0 && former_name == Some(controller.metadata.identity(kind))
     };
     let former = controllers.iter().find(is_former).map(|(_, it)| it);
     // The pods of the workload's previous revision match only until its rollout ends.
     let is_rolling = former.is_some_and(|it| !it.is_observed() || it.outdated() > 0);
-    let is_lasting = |pod| !is_rolling || name_of(pod).as_deref() != workload;
+    let is_lasting = |pod| !is_rolling || name_of(pod) != former_name;
     let has_pods = service.pods(pods)?.into_iter().any(|pod| pod.is_live() && is_lasting(pod));
     if has_pods
         || (workload.is_some() && former.is_none())

@@ -7,8 +7,8 @@ use serde_json::json;
 
 use super::assessment::stuck_pod;
 use super::*;
-use crate::objects::Service;
 use crate::objects::samples::{node, parse, pod};
+use crate::objects::{Pod, Service};
 
 const CRASHING: &str = "CrashLoopBackOff";
 
@@ -313,6 +313,6 @@ fn a_missed_edit_is_reported_while_the_replacement_of_its_pod_finds_no_room() {
 fn a_displayed_name_is_qualified_like_its_object() {
     for metadata in [json!({ "name": "web" }), json!({ "name": "web", "namespace": "shop" })] {
         let object = ObjectName::of(&json!({ "kind": "Deployment", "metadata": metadata }));
-        assert_eq!(qualify(&object.to_string()), object.qualified());
+        assert_eq!(qualify(&object.to_string()), object.qualified().to_string());
     }
 }

@@ -4,22 +4,10 @@
 //! replaces pods asks here first.
 
 use k3sup_rs_cluster::health::DeletedClaim;
-use k3sup_rs_cluster::protocol::ApiError;
 
-use crate::Client;
-use crate::health::list;
 use crate::objects::{Claim, Pod};
 
-/// Reads them. Pods are listed only if some claim is being deleted.
-pub(crate) async fn read(client: &Client) -> Result<Vec<DeletedClaim>, ApiError> {
-    let claims: Vec<Claim> = list(client, "/api/v1/persistentvolumeclaims").await?;
-    if claims.iter().all(|it| it.metadata.deletion_timestamp.is_none()) {
-        return Ok(Vec::new());
-    }
-    Ok(find(&claims, &client.list::<Pod>("/api/v1/pods").await?))
-}
-
-/// Returns those among `claims`. A pod without a node does not hold up a deletion.
+/// Returns them among `claims`. A pod without a node does not hold up a deletion.
 pub(crate) fn find(claims: &[Claim], pods: &[Pod]) -> Vec<DeletedClaim> {
     let mut all = Vec::new();
     for Claim { metadata, spec, .. } in claims {

@@ -13,27 +13,23 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use k3sup_rs_cluster::health::{NodeState, WorkloadCause, WorkloadState};
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::object_ref::ObjectRef;
+use k3sup_rs_core::observed::ReadError;
 pub use readmission::part_of;
 
-use crate::Client;
-use crate::health::list;
-use crate::objects::{Controller, Event, Metadata, Node, Pod, Service};
+use crate::ClusterObjects;
+use crate::objects::{Controller, Event, Metadata, Pod, Service};
 
 /// The kinds whose objects are listed. Other controllers, such as a database's operator, are known only
 /// from their pods.
 pub(crate) const CONTROLLERS: [&str; 3] = ["Deployment", "StatefulSet", "DaemonSet"];
 
-pub(crate) const SERVICES: &str = "/api/v1/services";
-
-pub(crate) const WARNINGS: &str = "/api/v1/events?fieldSelector=type%3DWarning";
-
 /// The age up to which a rejected pod shows that the next one would be rejected too.
 const REJECTION_MEMORY: Duration = Duration::from_secs(20);
 
-/// Returns the workload of `pod` as `Kind namespace/name`, if a controller keeps it running. A static
+/// Returns the workload of `pod`, if a controller keeps it running. A static
 /// pod, whose controller is its Node, is a workload of its own.
-pub(crate) fn name_of(pod: &Pod) -> Option<String> {
+pub(crate) fn name_of(pod: &Pod) -> Option<ObjectRef> {
     let runs_to_completion = matches!(pod.spec.restart_policy.as_str(), "Never" | "OnFailure");
     let owner = pod.metadata.controller().filter(|_| !runs_to_completion)?;
     let hash = pod.metadata.labels.get("pod-template-hash").filter(|_| owner.kind == "ReplicaSet");
@@ -43,64 +39,35 @@ pub(crate) fn name_of(pod: &Pod) -> Option<String> {
         ("Node", None) => ("Pod", &*pod.metadata.name),
         (kind, None) => (kind, &*owner.name),
     };
-    Some(format!("{kind} {}/{name}", pod.metadata.namespace))
+    Some(ObjectRef::new(kind, &pod.metadata.namespace, name))
 }
 
 /// Reads the state of all workloads.
-pub(crate) async fn read(client: &Client) -> Result<Vec<WorkloadState>, ApiError> {
-    let (nodes, pods, services) = read_objects(client).await?;
-    read_with(client, &nodes, &pods, &services).await
-}
-
-/// Reads the arguments of [`read_with`].
-pub(crate) async fn read_objects(
-    client: &Client,
-) -> Result<(Vec<NodeState>, Vec<Pod>, Vec<Service>), ApiError> {
-    let (nodes, pods, services) = futures::try_join!(
-        client.list::<Node>("/api/v1/nodes"),
-        client.list("/api/v1/pods"),
-        list(client, SERVICES),
+pub(crate) async fn read(objects: &ClusterObjects<'_>) -> Result<Vec<WorkloadState>, ReadError> {
+    let (nodes, pods, services, controllers) = futures::try_join!(
+        objects.node_states(),
+        objects.pods(),
+        objects.services(),
+        objects.controllers()
     )?;
-    Ok((nodes.iter().map(Node::state).collect(), pods, services))
-}
-
-/// Like [`read`], given the objects that the caller has read already.
-pub(crate) async fn read_with(
-    client: &Client,
-    nodes: &[NodeState],
-    pods: &[Pod],
-    services: &[Service],
-) -> Result<Vec<WorkloadState>, ApiError> {
-    let lists = CONTROLLERS.map(|kind| list_controllers(client, kind));
-    let lists = futures::future::try_join_all(lists).await?;
-    let mut controllers = Vec::new();
-    for (kind, objects) in CONTROLLERS.into_iter().zip(lists) {
-        controllers.extend(objects.iter().map(|object| without_pods(kind, object)));
-    }
+    let controllers =
+        controllers.iter().map(|(kind, controller)| without_pods(kind, controller)).collect();
     let needs_events = pods.iter().any(|pod| !pod.is_ready() && !pod.has_finished());
-    let events = if needs_events { list(client, WARNINGS).await? } else { Vec::new() };
-    let mut all = with_pods(controllers, pods, nodes, &events);
+    let events = if needs_events { objects.warnings().await? } else { &[] };
+    let mut all = with_pods(controllers, pods, &nodes, events);
     all.extend(services.iter().filter_map(|service| service_state(service, pods)));
-    all.retain(|it| !crate::controller_probe::is_probe(&it.name));
+    all.retain(|workload| !crate::controller_probe::is_probe(&workload.name));
     Ok(all)
-}
-
-pub(crate) async fn list_controllers(
-    client: &Client,
-    kind: &str,
-) -> Result<Vec<Controller>, ApiError> {
-    list(client, &format!("/apis/apps/v1/{}s", kind.to_lowercase())).await
 }
 
 /// Returns a state that only says which object it is about.
 fn identified(kind: &str, metadata: &Metadata) -> WorkloadState {
-    let mut state = WorkloadState {
-        name: format!("{kind} {}", metadata.qualified_name()),
+    WorkloadState {
+        name: metadata.identity(kind).into(),
+        uid: metadata.uid.clone(),
+        generation: metadata.generation,
         ..WorkloadState::default()
-    };
-    state.uid.clone_from(&metadata.uid);
-    state.generation = metadata.generation;
-    state
+    }
 }
 
 /// Returns the state that `controller` is in if it has no pods.
@@ -125,7 +92,10 @@ fn with_pods(
         .filter(|pod| !pod.has_finished())
         .partition(|pod| pod.metadata.deletion_timestamp.is_some());
     for pod in others.into_iter().chain(terminating) {
-        let Some((name, owner)) = name_of(pod).zip(pod.metadata.controller()) else { continue };
+        let Some((name, owner)) = name_of(pod).map(String::from).zip(pod.metadata.controller())
+        else {
+            continue;
+        };
         let state = all.entry(name.clone()).or_default();
         if state.generation == 0 {
             (state.name, state.uid) = (name, owner.uid.clone());
@@ -153,7 +123,9 @@ fn add_rejections(all: &mut BTreeMap<String, WorkloadState>, pods: &[Pod], event
         let Some(reason) = problems::rejection(&pod.status.reason, &pod.status.message) else {
             continue;
         };
-        let Some(state) = name_of(pod).and_then(|name| all.get_mut(&name)) else { continue };
+        let Some(state) = name_of(pod).and_then(|name| all.get_mut(&name.to_string())) else {
+            continue;
+        };
         if pod.metadata.age() < REJECTION_MEMORY && state.ready_on.len() < state.desired {
             let problem = (WorkloadCause::Cluster, reason.clone());
             state.problem = state.problem.take().max(Some(problem));
@@ -166,7 +138,9 @@ fn add_rejections(all: &mut BTreeMap<String, WorkloadState>, pods: &[Pod], event
         let pod = &event.involved_object;
         let Some((owner, _)) = pod.name.rsplit_once('-') else { continue };
         for kind in ["StatefulSet", "DaemonSet"] {
-            if let Some(state) = all.get_mut(&format!("{kind} {}/{owner}", pod.namespace)) {
+            if let Some(state) =
+                all.get_mut(&ObjectRef::new(kind, &pod.namespace, owner).to_string())
+            {
                 state.rejected.insert(pod.uid.clone(), reason.clone());
             }
         }
@@ -229,7 +203,10 @@ mod tests {
 
     #[test]
     fn a_static_pod_is_not_named_after_its_node() {
-        assert_eq!(name_of(&pod("edge-a", "a", Some("Node"))).unwrap(), "Pod shop/edge-a");
+        assert_eq!(
+            name_of(&pod("edge-a", "a", Some("Node"))).unwrap().to_string(),
+            "Pod shop/edge-a"
+        );
     }
 
     #[test]

@@ -8,32 +8,35 @@ use serde::Deserialize as _;
 use serde_json::Value as Json;
 
 use super::{deleted_claims, name_of};
-use crate::health::list;
+use crate::cluster_objects::NODES;
 use crate::objects::{Controller, Node, PersistentVolume, Pod, Taint, Toleration, has_labels};
-use crate::{Client, node_metadata};
+use crate::{Client, ClusterObjects, node_metadata};
 
 /// Returns the effect on each node whose labels or taints differ from those `desired`.
 pub(crate) async fn effects(
     client: &Client,
     desired: &[NodeMetadata],
 ) -> Result<Vec<NodeEffect>, ApiError> {
-    let (nodes, mut pods, daemons, volumes) = futures::try_join!(
-        client.list::<Json>("/api/v1/nodes"),
-        client.list::<Pod>("/api/v1/pods"),
-        list::<Controller>(client, "/apis/apps/v1/daemonsets"),
-        client.list::<PersistentVolume>("/api/v1/persistentvolumes"),
+    let objects = ClusterObjects::new(client);
+    let nodes: Vec<Json> = client.list(NODES).await?;
+    let (pods, controllers, volumes, claims) = futures::try_join!(
+        objects.pods(),
+        objects.controllers(),
+        objects.volumes(),
+        objects.deleted_claims()
     )?;
-    restore_affinities(&mut pods, &daemons);
-    let claims = deleted_claims::read(client).await?;
-    Ok(predict(&nodes, desired, &pods, &volumes, &claims))
+    let mut pods = pods.to_vec();
+    restore_affinities(&mut pods, controllers);
+    Ok(predict(&nodes, desired, &pods, volumes, &claims))
 }
 
-/// Gives the pods of `daemons` the affinity of their templates. Their own names only their node.
-fn restore_affinities(pods: &mut [Pod], daemons: &[Controller]) {
+/// Gives the pods of daemons the affinity of their templates. Their own names only their node.
+fn restore_affinities(pods: &mut [Pod], controllers: &[(&str, Controller)]) {
     for pod in pods.iter_mut().filter(|pod| pod.belongs_to_node()) {
         let owner = pod.metadata.controller().map(|it| it.uid.as_str());
-        let daemon = daemons.iter().find(|it| Some(it.metadata.uid.as_str()) == owner);
-        pod.spec.affinity = daemon.map_or_default(|it| it.spec.template.spec.affinity.clone());
+        let daemon = controllers.iter().find(|(_, set)| Some(set.metadata.uid.as_str()) == owner);
+        pod.spec.affinity =
+            daemon.map_or_default(|(_, set)| set.spec.template.spec.affinity.clone());
     }
 }
 
@@ -62,22 +65,22 @@ fn predict(
                 && !selects(pod, new)
                 && !edited.iter().any(|node| fits(pod, node, volumes))
         });
-        effect.unselected.extend(unselected.filter_map(name_of));
+        effect.unselected.extend(unselected.filter_map(name_of).map(String::from));
         let irreplaceable = local.clone().filter(|pod| {
             fits(pod, &old, volumes)
                 && stays(pod, new)
                 && selects(pod, new)
                 && !edited.iter().any(|node| fits(pod, node, volumes))
         });
-        effect.irreplaceable.extend(irreplaceable.filter_map(name_of));
+        effect.irreplaceable.extend(irreplaceable.filter_map(name_of).map(String::from));
         for pod in local.filter(|pod| stays(pod, &old) && !stays(pod, new)) {
             let has_place = edited.iter().any(|node| fits(pod, node, volumes))
                 && deleted_claims::used_by(claims, pod).is_none();
             match name_of(pod) {
-                Some(name) if !has_place => effect.stranded.extend([name]),
-                Some(name) if !pod.belongs_to_node() => effect.evicted.extend([name]),
+                Some(name) if !has_place => effect.stranded.extend([name.into()]),
+                Some(name) if !pod.belongs_to_node() => effect.evicted.extend([name.into()]),
                 None if pod.metadata.controller().is_none() => {
-                    effect.stranded.insert(format!("Pod {}", pod.metadata.qualified_name()));
+                    effect.stranded.insert(pod.metadata.identity("Pod").into());
                 }
                 _ => {}
             }
@@ -198,7 +201,10 @@ mod tests {
         let mut pods = [pod("log-1", "a", Some("DaemonSet"))];
         restore_affinities(
             &mut pods,
-            &[parse(json!({ "metadata": { "uid": "log" }, "spec": { "template": template } }))],
+            &[(
+                "DaemonSet",
+                parse(json!({ "metadata": { "uid": "log" }, "spec": { "template": template } })),
+            )],
         );
         let desired = ["a", "b"]
             .map(|name| parse(json!({ "name": name, "labels": { "quiet": "1" }, "taints": [] })));

@@ -8,14 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use k3sup_rs_cluster::protocol::{ApiError, KubeletRestart, PodRejection};
+use k3sup_rs_core::observed::Observed;
 use serde::Deserialize;
 use serde_json::Value as Json;
 
 use super::name_of;
 use super::placement::selects;
+use crate::cluster_objects::PODS;
 use crate::objects::{Node, Object, Pod, Unread};
-use crate::watch::PODS;
-use crate::{Client, escape, quantity};
+use crate::{Client, ClusterObjects, escape, quantity};
 
 /// The sysctls that some release allows without a setting (`pkg/kubelet/sysctl/safe_sysctls.go`).
 const SAFE_SYSCTLS: [&str; 14] = [
@@ -109,13 +110,13 @@ struct Cluster {
 
 /// Returns the reasons for which the `restarts` would end running pods.
 pub(crate) async fn rejections(
-    client: &Client,
+    objects: &ClusterObjects<'_>,
     restarts: &[KubeletRestart],
 ) -> Result<Vec<PodRejection>, ApiError> {
-    let (nodes, mut pods) =
-        futures::try_join!(client.list::<Node>("/api/v1/nodes"), client.list::<Pod>(PODS))?;
-    pods.retain(Pod::is_live);
-    let mut cluster = Cluster { nodes, pods, ..Cluster::default() };
+    let (client, (nodes, pods)) =
+        (objects.client, futures::try_join!(objects.nodes(), objects.pods())?);
+    let pods = pods.iter().filter(|pod| pod.is_live()).cloned().collect();
+    let mut cluster = Cluster { nodes: nodes.to_vec(), pods, ..Cluster::default() };
     if restarts.iter().any(|it| !it.reserved.is_empty() || !it.former_sysctls.is_empty()) {
         let pods = client.list::<Object<Demands, Unread>>(PODS).await?;
         cluster.demands.extend(pods.into_iter().map(|pod| (pod.metadata.uid, pod.spec)));
@@ -125,17 +126,22 @@ pub(crate) async fn rejections(
     Ok(all.flat_map(|(restart, usage)| cluster.rejections(restart, usage)).collect())
 }
 
-/// Returns the usage of a node that gets new thresholds. A kubelet that does not respond shows none.
-async fn usage(client: &Client, restart: &KubeletRestart) -> Usage {
+/// Returns the usage of a node that gets new thresholds.
+async fn usage(client: &Client, restart: &KubeletRestart) -> Observed<Usage> {
     if restart.thresholds.is_empty() {
-        return Usage::default();
+        return Observed::Known(Usage::default());
     }
     let path = format!("/api/v1/nodes/{}/proxy/stats/summary", escape(&restart.node));
-    client.get::<Summary>(&path).await.unwrap_or_default().node
+    Observed::read("its free memory and disk space", client.get(&path).await)
+        .map(|summary: Summary| summary.node)
 }
 
 impl Cluster {
-    fn rejections(&self, restart: &KubeletRestart, usage: &Usage) -> BTreeSet<PodRejection> {
+    fn rejections(
+        &self,
+        restart: &KubeletRestart,
+        usage: &Observed<Usage>,
+    ) -> BTreeSet<PodRejection> {
         let Some(node) = self.nodes.iter().find(|it| it.metadata.name == restart.node) else {
             return BTreeSet::new();
         };
@@ -147,8 +153,23 @@ impl Cluster {
         all.extend(
             restart.reserved.keys().filter_map(|it| self.shortage(restart, node, &pods, it)),
         );
-        let thresholds = restart.thresholds.iter();
-        all.extend(thresholds.filter_map(|(signal, it)| pressure(node, usage, signal, it)));
+        match usage {
+            Observed::Known(usage) => all.extend(
+                restart
+                    .thresholds
+                    .iter()
+                    .filter_map(|(signal, threshold)| pressure(node, usage, signal, threshold)),
+            ),
+            // The restart may be the repair of that kubelet, so this is only a warning.
+            Observed::Unknown(error) => {
+                let problem = format!("its new thresholds may evict pods, and {error}");
+                let step = "compare them with what the host has free".to_owned();
+                all.insert(PodRejection {
+                    is_survivable: true,
+                    ..outage(&restart.node, problem, step)
+                });
+            }
+        }
         all
     }
 
@@ -317,7 +338,8 @@ mod tests {
     #[test]
     fn only_a_limit_that_the_running_pods_exceed_ends_them() {
         let disk = json!({ "availableBytes": 300, "capacityBytes": 1000 });
-        let usage: Usage = parse(json!({ "memory": { "availableBytes": 1 << 28 }, "fs": disk }));
+        let usage =
+            Observed::Known(parse(json!({ "memory": { "availableBytes": 1 << 28 }, "fs": disk })));
         for (fields, expected) in [
             (json!({}), ""),
             (
@@ -357,7 +379,8 @@ mod tests {
             let mut cluster = cluster();
             cluster.pods[0].spec.node_selector = parse(json!({ "kubernetes.io/hostname": wanted }));
             cluster.pods.extend(has_replica.then(|| pod("web-2", "b", Some("Set"))));
-            let found = cluster.rejections(&restart(&json!({})), &Usage::default());
+            let found =
+                cluster.rejections(&restart(&json!({})), &Observed::Known(Usage::default()));
             assert_eq!(
                 found.first().map(|it| it.is_survivable),
                 expected,

@@ -5,17 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use serde_json::{Value as Json, json};
 
 use super::name_of;
-use crate::discovery::object_path;
+use crate::client::is_outage;
+use crate::discovery::pods_path;
 use crate::json::{items, text};
 use crate::maintenance::pull_failure;
 use crate::objects::Pod;
-use crate::watch::PODS;
-use crate::{Client, escape};
+use crate::{Client, ClusterObjects};
 
 /// The number of workloads that are tested, which bounds the cost on a large cluster.
 const WORKLOADS_MAX: usize = 64;
@@ -26,11 +26,10 @@ const DETAILS_MAX: usize = 8;
 /// Returns the workloads whose next pod is admitted, and whether it pulls all its images at every start.
 /// The inner error names those of an `earlier` result whose next pod would no longer start.
 pub(crate) async fn probe(
-    client: &Client,
+    objects: &ClusterObjects<'_>,
     earlier: &BTreeMap<String, bool>,
 ) -> Result<Result<BTreeMap<String, bool>, String>, ApiError> {
-    let pods: Vec<Pod> = client.list(PODS).await?;
-    let samples = samples(&pods, earlier);
+    let (client, samples) = (objects.client, samples(objects.pods().await?, earlier));
     let copies = join_all(samples.values().map(|pod| admit_copy(client, pod))).await;
     let (mut admitted, mut faults, mut pulls) = (BTreeMap::new(), Vec::new(), Vec::new());
     for ((name, pod), copy) in samples.into_iter().zip(copies) {
@@ -45,10 +44,11 @@ pub(crate) async fn probe(
             Err(error) if is_denial(&error) && earlier.contains_key(&name) => {
                 faults.push(format!("the next pod of {name} is denied ({})", error.message));
             }
+            Err(error) if is_outage(&error) => return Err(error),
             Err(_) => {}
         }
     }
-    faults.extend(join_all(pulls).await.into_iter().flatten());
+    faults.extend(try_join_all(pulls).await?.into_iter().flatten());
     faults.truncate(DETAILS_MAX);
     Ok(if faults.is_empty() { Ok(admitted) } else { Err(faults.join("; ")) })
 }
@@ -59,7 +59,7 @@ fn samples<'a>(pods: &'a [Pod], earlier: &BTreeMap<String, bool>) -> BTreeMap<St
         .iter()
         .filter(|it| it.status.phase == "Running" && it.metadata.deletion_timestamp.is_none());
     let mut samples = BTreeMap::new();
-    for (name, pod) in running.filter_map(|pod| Some((name_of(pod)?, pod))) {
+    for (name, pod) in running.filter_map(|pod| Some((name_of(pod)?.to_string(), pod))) {
         if samples.len() < WORKLOADS_MAX && (earlier.is_empty() || earlier.contains_key(&name)) {
             samples.insert(name, pod);
         }
@@ -69,16 +69,12 @@ fn samples<'a>(pods: &'a [Pod], earlier: &BTreeMap<String, bool>) -> BTreeMap<St
 
 /// Returns `pod` as the API server would store it. It stores nothing.
 pub(crate) async fn admit(client: &Client, namespace: &str, pod: &Json) -> Result<Json, ApiError> {
-    let path = format!("/api/v1/namespaces/{}/pods?dryRun=All", escape(namespace));
-    client.write(ApiVerb::Create, &path, pod).await
+    client.write(ApiVerb::Create, &format!("{}?dryRun=All", pods_path(namespace)), pod).await
 }
 
 /// Does that for a copy of the running `pod`.
 pub(crate) async fn admit_copy(client: &Client, pod: &Pod) -> Result<Json, ApiError> {
-    let namespace = &pod.metadata.namespace;
-    let original: Json =
-        client.get(&object_path("v1", "Pod", namespace, &pod.metadata.name)).await?;
-    admit(client, namespace, &copy_of(&original)).await
+    admit(client, &pod.metadata.namespace, &copy_of(&client.get(&pod.path()).await?)).await
 }
 
 fn copy_of(pod: &Json) -> Json {
@@ -104,10 +100,17 @@ fn is_denial(error: &ApiError) -> bool {
 }
 
 /// Describes why the node of `pod` does not get the images of its `copy` from their registries.
-async fn forced_pull_fault(client: &Client, name: String, pod: &Pod, copy: Json) -> Option<String> {
+async fn forced_pull_fault(
+    client: &Client,
+    name: String,
+    pod: &Pod,
+    copy: Json,
+) -> Result<Option<String>, ApiError> {
     let (namespace, uid, node) = (&pod.metadata.namespace, &pod.metadata.uid, &pod.spec.node_name);
     let reason = pull_failure(client, namespace, uid, node, &copy).await?;
-    Some(format!("the next pod of {name} must pull its images, and {node} cannot ({reason})"))
+    Ok(reason.map(|reason| {
+        format!("the next pod of {name} must pull its images, and {node} cannot ({reason})")
+    }))
 }
 
 #[cfg(test)]
@@ -143,6 +146,9 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_denial_of_a_pod_that_was_admitted_before_is_a_fault() {
+        let probe = async |client: &Client, earlier: &BTreeMap<String, bool>| {
+            probe(&ClusterObjects::new(client), earlier).await
+        };
         let failing = |reason: &str, message: &str| {
             let error = ApiError { reason: Some(reason.to_owned()), message: message.to_owned() };
             Client::new(Admission(Some(error)))

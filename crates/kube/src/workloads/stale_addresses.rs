@@ -36,9 +36,10 @@ pub(crate) fn has_stale_address(pod: &Pod, nodes: &[NodeState]) -> bool {
 pub(crate) fn find(pods: &[Pod], nodes: &[NodeState]) -> BTreeMap<String, Vec<StalePod>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for pod in pods.iter().filter(|pod| has_stale_address(pod, nodes)) {
-        let mut stale = StalePod::default();
-        (stale.name, stale.workload) =
-            (pod.metadata.qualified_name(), name_of(pod).unwrap_or_default());
+        let stale = StalePod {
+            name: pod.metadata.qualified_name(),
+            workload: name_of(pod).map_or_default(String::from),
+        };
         all.entry(pod.spec.node_name.clone()).or_default().push(stale);
     }
     all

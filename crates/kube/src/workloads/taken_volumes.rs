@@ -1,24 +1,9 @@
 //! Finds the claims that never get their volume, because it is bound to another claim.
 
 use k3sup_rs_cluster::health::TakenVolume;
-use k3sup_rs_cluster::protocol::ApiError;
 
 use super::name_of;
-use crate::Client;
-use crate::discovery::collection_path;
-use crate::health::list;
 use crate::objects::{Claim, Metadata, PersistentVolume, Pod};
-
-/// Reads what [`find`] needs for `claim`.
-pub(crate) async fn read(client: &Client, claim: &Claim) -> Result<Option<TakenVolume>, ApiError> {
-    if claim.spec.volume_name.is_empty() {
-        return Ok(None);
-    }
-    let volumes = list(client, "/api/v1/persistentvolumes").await?;
-    let Some(holder) = holder(claim, &volumes) else { return Ok(None) };
-    let pods = list(client, &collection_path("v1", "Pod", &holder.namespace)).await?;
-    Ok(find(claim, &volumes, &pods))
-}
 
 /// Describes the volume that `claim` names, if another claim has it.
 pub(crate) fn find(
@@ -30,18 +15,13 @@ pub(crate) fn find(
     let users = pods.iter().filter(|pod| {
         pod.is_live() && pod.metadata.namespace == holder.namespace && pod.uses_claim(&holder.name)
     });
-    let kind_and_name = |pod: &Pod| {
-        let workload = name_of(pod)?;
-        Some((workload.split_once(' ')?.0.to_owned(), workload.split_once('/')?.1.to_owned()))
-    };
-    let users = users
-        .map(|pod| kind_and_name(pod).unwrap_or(("Pod".to_owned(), pod.metadata.name.clone())));
-    let mut taken = TakenVolume::default();
-    taken.volume.clone_from(&claim.spec.volume_name);
-    taken.claim = (claim.metadata.namespace.clone(), claim.metadata.name.clone());
-    taken.holder = (holder.namespace.clone(), holder.name.clone());
-    taken.users = users.collect();
-    Some(taken)
+    let users = users.map(|pod| name_of(pod).unwrap_or_else(|| pod.metadata.identity("Pod")));
+    Some(TakenVolume {
+        volume: claim.spec.volume_name.clone(),
+        claim: (claim.metadata.namespace.clone(), claim.metadata.name.clone()),
+        holder: (holder.namespace.clone(), holder.name.clone()),
+        users: users.map(|user| (user.kind, user.name)).collect(),
+    })
 }
 
 /// A reference without a UID is only a reservation, which the same manifests may change.

@@ -5,7 +5,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::checks::workloads;
 use k3sup_rs_cluster::checks::workloads::check_applications;
-use k3sup_rs_cluster::protocol::{ConditionProblem, ConditionRequest, ConditionState};
+use k3sup_rs_cluster::protocol::{ConditionRequest, ConditionState};
 use k3sup_rs_core::problem::{Check, Problem};
 use k3sup_rs_kube::conditions::check_conditions;
 use k3sup_rs_kube::maintenance::lasting_budgets;
@@ -73,7 +73,7 @@ async fn examine_conditions(inventory: &Inventory, client: &Client) -> Vec<Probl
         let settings = match ConditionSettings::of(&engine, &host.vars) {
             Ok(settings) => settings,
             Err(failure) => {
-                let problems = vec![ConditionProblem::lasting("", failure.message)];
+                let problems = vec![Problem::failure(Check::Workloads, "", failure.message)];
                 let (name, description) = (String::new(), String::new());
                 let state = ConditionState { name, description, problems };
                 return vec![workloads::maintenance_condition(&state)];

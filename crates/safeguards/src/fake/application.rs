@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use k3sup_rs_cluster::health::{Applications, ClusterObjects, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::{
-    ApiAction, ApiAnswer, ApiError, ApiQuery, ConditionProblem, ConditionState, DrainObstacle,
-    DrainObstacles, KubeletRestart, MaintenancePlan, NodeEffect, NodeMetadata, ObjectChange,
-    ObjectChangeKind, PodRejection,
+    ApiAction, ApiAnswer, ApiError, ApiQuery, ConditionState, DrainObstacles, KubeletRestart,
+    MaintenancePlan, NodeEffect, NodeMetadata, ObjectChange, ObjectChangeKind, PodRejection,
 };
+use k3sup_rs_core::problem::Problem;
 
 use super::FakeHost;
 
@@ -119,14 +119,13 @@ impl FakeApplication {
             }),
             ApiQuery::DrainObstacles(request) => ApiAnswer::DrainObstacles(DrainObstacles {
                 lasting: Vec::from_iter(
-                    self.pinned
-                        .get(&request.node)
-                        .map(|_| DrainObstacle::new("a budget", "relax it")),
+                    self.pinned.get(&request.node).map(|_| Problem::new("a budget", "relax it")),
                 ),
                 ..DrainObstacles::default()
             }),
             ApiQuery::Conditions(_) if self.has_storage => {
-                let problem = ConditionProblem::new("data", "data is degraded".to_owned());
+                let problem =
+                    Problem::new("data is degraded", "wait").with_value("data").transient();
                 ApiAnswer::Conditions(Some(vec![ConditionState {
                     name: "longhorn".to_owned(),
                     description: "the volumes are healthy".to_owned(),

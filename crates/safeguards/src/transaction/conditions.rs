@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::protocol::{
-    ApiAnswer, ApiError, ApiQuery, ConditionProblem, ConditionRequest, ConditionState,
-    ObjectCondition,
+    ApiAnswer, ApiError, ApiQuery, ConditionRequest, ConditionState, ObjectCondition,
 };
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Check;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::json;
 
@@ -64,9 +65,9 @@ impl ConditionSettings {
     }
 
     /// Returns whether the user accepts `problem` of the condition `state`.
-    pub fn ignores(&self, state: &ConditionState, problem: &ConditionProblem) -> bool {
-        let unqualified = problem.name.rsplit('/').next().unwrap_or_default();
-        let names = [ALL, state.name.as_str(), problem.name.as_str(), unqualified];
+    pub fn ignores(&self, state: &ConditionState, problem: &Problem) -> bool {
+        let unqualified = problem.value.rsplit('/').next().unwrap_or_default();
+        let names = [ALL, state.name.as_str(), problem.value.as_str(), unqualified];
         self.ignored.iter().any(|it| names.iter().any(|name| name.eq_ignore_ascii_case(it)))
     }
 }
@@ -193,7 +194,7 @@ async fn problems(
     host: &str,
     settings: &ConditionSettings,
     leaves: bool,
-) -> Vec<ConditionProblem> {
+) -> Vec<Problem> {
     let (listed, node) = (settings.listed.clone(), Some(run.cluster.node_name(host).to_owned()));
     let request = ConditionRequest { listed, node, leaves, status_age_max_ms: None };
     let states = match observe(run, request).await {
@@ -213,7 +214,7 @@ async fn problems(
                 warn_once(run, message);
                 return Vec::new();
             }
-            let problems = vec![ConditionProblem::new(ALL, message)];
+            let problems = vec![Problem::failure(Check::Workloads, ALL, message).transient()];
             vec![ConditionState { name: ALL.to_owned(), description: String::new(), problems }]
         }
     };
@@ -252,7 +253,9 @@ fn wait<'a>(
             let due = problems(run, &host, &settings, leaves).await;
             let Some(first) = due.first() else { return Ok(()) };
             // After a disruption, an object may be missing only until it is recreated.
-            if !run.policy.transactions.gate.has_disrupted && due.iter().any(|it| it.is_lasting) {
+            if !run.policy.transactions.gate.has_disrupted
+                && due.iter().any(|problem| !problem.is_transient)
+            {
                 return Err(refusal(run, &host, &settings, &due));
             }
             if run.context.options.check {
@@ -272,7 +275,7 @@ fn refusal(
     run: &Run<'_>,
     host: &str,
     settings: &ConditionSettings,
-    problems: &[ConditionProblem],
+    problems: &[Problem],
 ) -> Failure {
     let mut lines = vec![format!("the maintenance conditions of {host} do not hold")];
     lines.extend(problems.iter().take(PROBLEMS_MAX).map(|it| it.message.clone()));
@@ -280,7 +283,7 @@ fn refusal(
     lines.extend((unlisted > 0).then(|| format!("and {unlisted} more")));
     // The option replaces the inventory's list.
     let mut names: BTreeSet<&str> = settings.ignored.iter().map(String::as_str).collect();
-    names.extend(problems.iter().map(|it| it.name.as_str()));
+    names.extend(problems.iter().map(|it| it.value.as_str()));
     let names = if unlisted > 0 { ALL.to_owned() } else { Vec::from_iter(names).join(",") };
     let mask = |text: String| run.context.masker.mask(&text);
     let repair =

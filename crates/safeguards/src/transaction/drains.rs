@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use k3sup_rs_ansible::modules::drain_timeout_ms;
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::protocol::{
-    ApiAction, ApiAnswer, ApiQuery, Change, DrainObstacle, DrainObstacles, DrainOptions,
-    Maintenance,
+    ApiAction, ApiAnswer, ApiQuery, Change, DrainObstacles, DrainOptions, Maintenance,
 };
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
+use k3sup_rs_core::problem::Waiver;
 use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::api;
@@ -94,7 +95,8 @@ pub(crate) async fn find_obstacles(run: &mut Run<'_>, indices: &[usize]) {
         for obstacle in lasting {
             if has_hook {
                 run.context.warn(format!(
-                    "unless its `before` hook changes this, {node} cannot be drained: {obstacle}"
+                    "unless its `before` hook changes this, {node} cannot be drained: {}",
+                    obstacle.sentence()
                 ));
             } else {
                 run.policy.transactions.obstacles.push((node.clone(), obstacle));
@@ -124,7 +126,8 @@ pub(crate) async fn check_before_start(run: &mut Run<'_>, jobs: &mut [Job]) {
             warn_of_lost_labels(run, index, obstacles.needed_labels);
         }
         if let Some(obstacle) = files_left_behind(run, &node, &obstacles.host_paths).await.first() {
-            let message = format!("cannot drain {node}: {obstacle}. No pod was evicted");
+            let message =
+                format!("cannot drain {node}: {}. No pod was evicted", obstacle.sentence());
             item.stage = ItemStage::Ended(Box::new(ItemOutcome::failed(message)));
         }
     }
@@ -158,13 +161,17 @@ pub(crate) fn refuse_obstacles(run: &mut Run<'_>) -> Result<(), Failure> {
         return Ok(());
     }
     let (mut lines, mut steps, mut effects) = (Vec::new(), Vec::new(), Vec::new());
-    for (node, DrainObstacle { problem, step, forced_effect }) in obstacles {
-        lines.push(format!("{node}: {problem}"));
-        steps.extend(Some(step).filter(|it| !steps.contains(it)));
-        effects.extend(forced_effect.filter(|it| !effects.contains(it)));
+    for (node, Problem { message, remedy, waiver, .. }) in obstacles {
+        lines.push(format!("{node}: {message}"));
+        steps.extend(Some(remedy).filter(|step| !steps.contains(step)));
+        if let Some(Waiver::DrainForce(effect)) = waiver
+            && !effects.contains(&effect)
+        {
+            effects.push(effect);
+        }
     }
     let message = format!("these nodes cannot be drained\n{}", lines.join("\n"));
-    let repair = steps.into_iter().map(Remedy::manual).fold(Remedy::default(), Remedy::then);
+    let repair = steps.into_iter().fold(Remedy::default(), Remedy::then);
     let mut refusal = Refusal::new(run.context.masker.mask(&message), repair.then_again());
     if !effects.is_empty() {
         refusal = refusal.or(Remedy::again_with("`--drain-force`").to(&effects.join(" and ")));

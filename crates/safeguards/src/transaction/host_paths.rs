@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use k3sup_rs_cluster::protocol::{
-    DrainObstacle, MovingHostPath, PathFacts, PathKind, Read, ReadResult,
-};
+use k3sup_rs_cluster::protocol::{MovingHostPath, PathFacts, PathKind, Read, ReadResult};
+use k3sup_rs_core::problem::Problem;
 
 use super::drains::index_of;
 use crate::Run;
@@ -39,12 +38,12 @@ pub(super) async fn files_left_behind(
     run: &mut Run<'_>,
     node: &str,
     host_paths: &[MovingHostPath],
-) -> Vec<DrainObstacle> {
+) -> Vec<Problem> {
     let mut obstacles = Vec::new();
     for MovingHostPath { workload, path, places } in host_paths {
         for place in places {
             if has_same_files(run, [node, place], path).await != Some(true) {
-                let obstacle = DrainObstacle::new(
+                let obstacle = Problem::new(
                     format!(
                         "{workload} could move to {place}, which lacks the files of its hostPath {path}"
                     ),

@@ -54,11 +54,10 @@ pub(crate) use judge::{POLL_INTERVAL, workload_timeout};
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::health::ClusterHealth;
 use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_cluster::protocol::{
-    ApiAction, Change, DrainObstacle, NodeMetadata, Read, ReadResult,
-};
+use k3sup_rs_cluster::protocol::{ApiAction, Change, NodeMetadata, Read, ReadResult};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 pub(crate) use rollout::after_play;
 
 use self::judge::Subject;
@@ -80,7 +79,7 @@ pub(crate) struct Transactions {
     /// The nodes whose new files are committed.
     committed: Vec<Committed>,
     /// The reasons why nodes cannot be drained, each with its node.
-    obstacles: Vec<(String, DrainObstacle)>,
+    obstacles: Vec<(String, Problem)>,
     /// What the checks of the maintenance conditions have shown.
     gate: conditions::Gate,
     /// Whether every node that got new settings has verifiably returned to its previous ones.

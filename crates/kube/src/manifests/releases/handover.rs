@@ -34,7 +34,7 @@ impl Releases<'_> {
                 } else if history.is_ours() && tool.is_none() {
                     // The entry stays correctable until what `up` has installed serves.
                     history.deployed_revision().is_none()
-                        || retry(|| pending::read(client)).await?.contains(&name.qualified())
+                        || retry(|| pending::read(client)).await?.contains(&name.to_string())
                 } else {
                     false
                 }

@@ -79,7 +79,7 @@ impl History {
         self.0.values().next_back().and_then(|labels| labels.get(key)).map_or("", String::as_str)
     }
 
-    pub(super) fn status(&self) -> &str {
+    pub(in crate::manifests) fn status(&self) -> &str {
         self.label("status")
     }
 

@@ -177,7 +177,9 @@ impl<'a> Releases<'a> {
             self.await_selectors(&new, timeout).await?;
         }
         next.check_hooks().await?;
-        rollouts::begin(self.client, [name.qualified()].into()).await?;
+        if let Some(warning) = rollouts::begin(self.client, [name.to_string()].into()).await? {
+            next.warn(&warning);
+        }
         next.deploy().await
     }
 
@@ -315,7 +317,7 @@ pub(super) fn name_of(release: &HelmRelease) -> ObjectName {
     release_name(&release.namespace, &release.name)
 }
 
-fn release_name(namespace: &str, name: &str) -> ObjectName {
+pub(super) fn release_name(namespace: &str, name: &str) -> ObjectName {
     ObjectName {
         api_version: String::new(),
         kind: rollouts::RELEASE.to_owned(),

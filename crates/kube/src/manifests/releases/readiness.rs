@@ -6,14 +6,15 @@
 use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::object_ref::ObjectRef;
 use serde_json::Value as Json;
 
 use crate::client::retry;
+use crate::cluster_objects::PODS;
 use crate::discovery::ObjectName;
 use crate::json::items;
-use crate::watch::{PODS, Watch};
-use crate::workloads::{CONTROLLERS, list_controllers};
-use crate::{Client, rollouts};
+use crate::watch::Watch;
+use crate::{Client, ClusterObjects, rollouts};
 
 /// Waits for up to `timeout`. `warnings` get the pods that were replaced.
 pub(super) async fn wait(
@@ -30,7 +31,7 @@ pub(super) async fn wait(
         if workloads.is_empty() {
             break;
         }
-        for set in workloads.iter().filter(|it| it.starts_with("StatefulSet ")) {
+        for set in workloads.iter().filter(|it| it.kind == "StatefulSet") {
             warnings.extend(retry(|| rollouts::replace_stuck_pod(client, set)).await?);
         }
         pods.changed().await;
@@ -38,17 +39,18 @@ pub(super) async fn wait(
     Ok(())
 }
 
-/// Returns the workloads of `release` that are not rolled out, as `Kind namespace/name`.
+/// Returns the workloads of `release` that are not rolled out.
 pub(super) async fn unready(
     client: &Client,
     release: &ObjectName,
-) -> Result<Vec<String>, ApiError> {
-    let mut unready = Vec::new();
-    for kind in CONTROLLERS {
-        let mut all = retry(|| list_controllers(client, kind)).await?;
-        all.retain(|it| it.metadata.is_in_release(&release.namespace, &release.name));
-        all.retain(|it| !it.is_rolled_out());
-        unready.extend(all.iter().map(|it| format!("{kind} {}", it.metadata.qualified_name())));
-    }
-    Ok(unready)
+) -> Result<Vec<ObjectRef>, ApiError> {
+    retry(|| async {
+        let objects = ClusterObjects::new(client);
+        let unready = objects.controllers().await?.iter().filter(|(_, controller)| {
+            controller.metadata.is_in_release(&release.namespace, &release.name)
+                && !controller.is_rolled_out()
+        });
+        Ok(unready.map(|(kind, controller)| controller.metadata.identity(kind)).collect())
+    })
+    .await
 }

@@ -11,6 +11,7 @@ use super::helm::{Helm, Output, parse};
 use super::history::{History, State};
 use super::{HELM_NAMESPACE, has_namespace, name_of, release_of};
 use crate::Client;
+use crate::client::optional_detail;
 use crate::discovery::{Discovery, ObjectName};
 use crate::manifests::dependents::HELM_RELEASE;
 use crate::manifests::{apply_path, find, items, text};
@@ -188,7 +189,12 @@ impl<'a> NextRevision<'a> {
         let arguments = [&self.arguments, options, &[self.labels.as_str()]].concat();
         let Output { stdout, warnings } = match self.helm.install(&self.release, &arguments).await {
             Ok(output) => output,
-            Err(error) => return Err(explained(error, Box::pin(self.conflict_remedy()).await)),
+            Err(error) => {
+                return Err(explained(
+                    error,
+                    optional_detail(Box::pin(self.conflict_remedy()).await),
+                ));
+            }
         };
         for warning in warnings {
             self.warn(&warning);
@@ -196,7 +202,7 @@ impl<'a> NextRevision<'a> {
         Ok(stdout)
     }
 
-    fn warn(&mut self, text: &str) {
+    pub(super) fn warn(&mut self, text: &str) {
         let warning = format!("{}: {text}", name_of(&self.release));
         if !self.warnings.contains(&warning) {
             self.warnings.push(warning);
@@ -204,25 +210,28 @@ impl<'a> NextRevision<'a> {
     }
 
     /// Returns the advice for the chart's objects that exist outside the release.
-    async fn conflict_remedy(&self) -> Option<Remedy> {
+    async fn conflict_remedy(&self) -> Result<Option<Remedy>, ApiError> {
         let (release, mut discovery) = (name_of(&self.release), Discovery::new(self.client));
-        let output = self.helm.template(&self.release).await.ok()?;
+        let output = self.helm.template(&self.release).await?;
         // Messages about the download may precede the objects.
-        let objects = parse(&release, output.get(output.find("---\n")?..)?).ok()?;
+        let objects = parse(
+            &release,
+            output.find("---\n").and_then(|start| output.get(start..)).unwrap_or_default(),
+        )?;
         let mut loose = Vec::new();
         for name in objects.iter().map(ObjectName::of) {
-            let Some((_, live)) = find(self.client, &mut discovery, &name).await.ok()? else {
+            let Some((_, live)) = find(self.client, &mut discovery, &name).await? else {
                 continue;
             };
             match release_of(&live) {
                 None => loose.push(name),
                 Some(other) if other != release => {
-                    return Some(self.shared_object_remedy(&name, &other));
+                    return Ok(Some(self.shared_object_remedy(&name, &other)));
                 }
                 Some(_) => {}
             }
         }
-        (!loose.is_empty()).then(|| move_into(&release, &loose))
+        Ok((!loose.is_empty()).then(|| move_into(&release, &loose)))
     }
 
     /// Returns the advice for the object `name`, which is a part of the release `owner`.

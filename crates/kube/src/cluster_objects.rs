@@ -1,0 +1,113 @@
+//! The objects that one decision observes.
+
+use k3sup_rs_cluster::health::{DeletedClaim, NodeState};
+use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::observed::{Observed, ReadError};
+use serde::de::DeserializeOwned;
+use tokio::sync::OnceCell;
+
+use crate::Client;
+use crate::objects::{
+    ApiService, Claim, Controller, DisruptionBudget, Event, NetworkPolicy, Node, PersistentVolume,
+    Pod, Service, StorageClass, Webhook, WebhookConfiguration,
+};
+use crate::workloads::{CONTROLLERS, deleted_claims};
+
+pub(crate) const NODES: &str = "/api/v1/nodes";
+pub(crate) const PODS: &str = "/api/v1/pods";
+pub(crate) const SERVICES: &str = "/api/v1/services";
+
+/// Defines [`ClusterObjects`], given each kind's method and type, its name in messages, and how it is listed.
+macro_rules! kinds {
+    ($($kind:ident: $object:ty, $what:literal, $list:ident($($path:expr)?);)*) => {
+        /// One observation of a cluster. A kind is listed when it is first needed, and then stays as it was found: known,
+        /// or unknown. So a broken API blocks only the decisions that need it. A wait makes a new observation each time.
+        pub(crate) struct ClusterObjects<'a> {
+            /// For the objects that are read singly.
+            pub(crate) client: &'a Client,
+            $($kind: OnceCell<Observed<Vec<$object>>>,)*
+        }
+
+        impl<'a> ClusterObjects<'a> {
+            pub(crate) fn new(client: &'a Client) -> Self {
+                Self { client, $($kind: OnceCell::new(),)* }
+            }
+
+            $(pub(crate) async fn $kind(&self) -> Result<&[$object], ReadError> {
+                let read = || async { Observed::read($what, $list(self.client, $($path)?).await) };
+                Box::pin(self.$kind.get_or_init(read)).await.known().map(Vec::as_slice)
+            })*
+        }
+    };
+}
+
+kinds! {
+    nodes: Node, "the nodes", list(NODES);
+    pods: Pod, "the pods", list(PODS);
+    services: Service, "the Services", list(SERVICES);
+    volumes: PersistentVolume, "the volumes", list("/api/v1/persistentvolumes");
+    claims: Claim, "the claims", list("/api/v1/persistentvolumeclaims");
+    warnings: Event, "the events", list("/api/v1/events?fieldSelector=type%3DWarning");
+    storage_classes: StorageClass, "the storage classes", list("/apis/storage.k8s.io/v1/storageclasses");
+    policies: NetworkPolicy, "the network policies", list("/apis/networking.k8s.io/v1/networkpolicies");
+    api_services: ApiService, "the APIServices", list("/apis/apiregistration.k8s.io/v1/apiservices");
+    budgets: DisruptionBudget, "the disruption budgets", list_budgets();
+    controllers: (&'static str, Controller), "the workloads", list_controllers();
+    webhooks: (String, Webhook), "the admission webhooks", list_webhooks();
+}
+
+impl ClusterObjects<'_> {
+    pub(crate) async fn node_states(&self) -> Result<Vec<NodeState>, ReadError> {
+        Ok(self.nodes().await?.iter().map(Node::state).collect())
+    }
+
+    /// Needs the pods only if some claim is being deleted.
+    pub(crate) async fn deleted_claims(&self) -> Result<Vec<DeletedClaim>, ReadError> {
+        let claims = self.claims().await?;
+        if claims.iter().all(|claim| claim.metadata.deletion_timestamp.is_none()) {
+            return Ok(Vec::new());
+        }
+        Ok(deleted_claims::find(claims, self.pods().await?))
+    }
+}
+
+/// Any API but the core group may be switched off.
+async fn list<T: DeserializeOwned>(client: &Client, path: &str) -> Result<Vec<T>, ApiError> {
+    if path.starts_with("/api/") {
+        client.list(path).await
+    } else {
+        client.list_if_served(path).await
+    }
+}
+
+async fn list_budgets(client: &Client) -> Result<Vec<DisruptionBudget>, ApiError> {
+    match client.list("/apis/policy/v1/poddisruptionbudgets").await {
+        // Kubernetes 1.20 and earlier.
+        Err(error) if error.is("NotFound") => {
+            list(client, "/apis/policy/v1beta1/poddisruptionbudgets").await
+        }
+        other => other,
+    }
+}
+
+/// Returns each controller with its kind.
+async fn list_controllers(client: &Client) -> Result<Vec<(&'static str, Controller)>, ApiError> {
+    let lists = CONTROLLERS.map(|kind| async move {
+        let controllers = list(client, &format!("/apis/apps/v1/{}s", kind.to_lowercase())).await?;
+        Ok::<_, ApiError>(controllers.into_iter().map(move |controller| (kind, controller)))
+    });
+    Ok(futures::future::try_join_all(lists).await?.into_iter().flatten().collect())
+}
+
+/// Returns each webhook with its configuration as `resource/name`.
+async fn list_webhooks(client: &Client) -> Result<Vec<(String, Webhook)>, ApiError> {
+    let mut all = Vec::new();
+    for kind in ["mutatingwebhookconfiguration", "validatingwebhookconfiguration"] {
+        let path = format!("/apis/admissionregistration.k8s.io/v1/{kind}s");
+        for WebhookConfiguration { metadata, webhooks } in list(client, &path).await? {
+            let configuration = format!("{kind}/{}", metadata.name);
+            all.extend(webhooks.into_iter().map(|webhook| (configuration.clone(), webhook)));
+        }
+    }
+    Ok(all)
+}
