@@ -5,11 +5,10 @@ use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, AGENT_LB_PORT, CLIENT_PORT, PEER_
 use k3sup_rs_core::pki::token::SERVER_USER;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_distribution::NodeReads;
-use k3sup_rs_distribution::settings::{eval_host_var, server_port};
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_node::node::http::basic;
 use k3sup_rs_protocol::layout::{Layout, Role};
 use k3sup_rs_protocol::{HttpRequest, MeasureRequest, MetricsSource, Read};
-use k3sup_rs_template::{Engine, Vars};
 
 /// Builds the reads that observe a built-in node.
 pub struct BuiltInReads<'a> {
@@ -83,29 +82,23 @@ impl NodeReads for BuiltInReads<'_> {
 /// the templates of its configuration. `is_lab` marks a simulated lab host, which shares its
 /// machine with other hosts and so binds to `node_ip` by default.
 pub(crate) fn listen_addresses(
-    engine: &Engine,
-    vars: &Vars,
+    settings: NodeSettings<'_>,
     role: Role,
     is_lab: bool,
     node_ip: &str,
 ) -> Vec<(String, u16)> {
-    let config_value =
-        |key: &str| eval_host_var(engine, vars, &format!("(config | default({{}}))['{key}']"));
-    let port = |key: &str, default: u16| {
-        config_value(key).and_then(|port| port.parse().ok()).unwrap_or(default)
-    };
-    let bind = config_value("bind-address").or_else(|| is_lab.then(|| node_ip.to_owned()));
+    let bind = settings.bind_address().or_else(|| is_lab.then(|| node_ip.to_owned()));
     let endpoint = |address: &str, port: u16| (address.to_owned(), port);
     match role {
         Role::LoadBalancer => Vec::new(),
         Role::Agent => {
             let bind = bind.as_deref().unwrap_or("127.0.0.1");
-            let lb = endpoint(bind, port("lb-server-port", AGENT_LB_PORT));
+            let lb = endpoint(bind, settings.lb_server_port().unwrap_or(AGENT_LB_PORT));
             let health = endpoint(if is_lab { bind } else { "127.0.0.1" }, AGENT_HEALTH_PORT);
             vec![lb, endpoint(bind, CLIENT_PORT), health]
         }
         Role::Server => {
-            let supervisor = server_port(engine, vars);
+            let supervisor = settings.server_port();
             match bind.as_deref() {
                 Some(bind) if bind != "0.0.0.0" && bind != "::" => {
                     vec![

@@ -14,11 +14,11 @@ use k3sup_rs_distribution::{
     Files, FirewallNeeds, KubernetesNode, NodeInputs, Preparation, Provisioner, RunState,
     SettingLookup,
 };
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_node::node::config::Registries;
 use k3sup_rs_node::node::config::etcd::critical_mismatches;
 use k3sup_rs_protocol::layout::{K3sNode, Role, ServerComponents};
 use k3sup_rs_template::{Engine, Vars};
-use serde_json::Value as Json;
 
 use crate::{config_check, kubernetes, node};
 
@@ -48,7 +48,7 @@ impl Provisioner for BuiltInProvisioner {
     fn listeners(&self, node: NodeInputs<'_>) -> Vec<(String, u16)> {
         let is_lab = node.facts.lab_root.is_some();
         let mut listeners =
-            node::listen_addresses(node.engine, node.vars, node.role, is_lab, node.node_ip);
+            node::listen_addresses(NodeSettings::of(node.vars), node.role, is_lab, node.node_ip);
         if let Some(KubernetesNode { api, has_kubelet }) = kubernetes::describe(node) {
             let ports =
                 api.map(|_| API_SERVER_PORT).into_iter().chain(has_kubelet.then_some(KUBELET_PORT));
@@ -129,21 +129,9 @@ impl Provisioner for BuiltInProvisioner {
     }
 
     fn preflight_differences(&self, run: &dyn RunState) -> Vec<String> {
-        let expression = Json::from("{{ (config | default({}))['etcd-arg'] | default([]) }}");
         let servers = run.hosts().into_iter().filter(|host| host.role == Some(Role::Server));
-        let settings = servers.map(|host| {
-            let args = run.engine().evaluate(&expression, host.inventory_vars);
-            (host.name, args.map_or_default(|args| flatten_strings(&args.value)))
-        });
+        let settings =
+            servers.map(|host| (host.name, NodeSettings::of(host.inventory_vars).etcd_arg()));
         critical_mismatches(&settings.collect::<Vec<_>>())
-    }
-}
-
-/// Flattens a string or a list of strings.
-fn flatten_strings(value: &Json) -> Vec<String> {
-    match value {
-        Json::Array(items) => items.iter().flat_map(flatten_strings).collect(),
-        Json::String(text) => vec![text.clone()],
-        _ => Vec::new(),
     }
 }

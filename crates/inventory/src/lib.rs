@@ -49,6 +49,7 @@ pub use origin::{InventoryAdditions, InventoryOrigin};
 pub use resolve::ValidationLevel;
 pub use secret_texts::secret_texts;
 pub use source::{InventoryDocument, InventorySources, VarsFiles};
+pub use variables::settings::NodeSettings;
 
 #[cfg(test)]
 mod hostile_tests;

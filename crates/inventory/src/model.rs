@@ -9,6 +9,7 @@ use k3sup_rs_protocol::layout::{Distribution, Role};
 use k3sup_rs_template::host_pattern::{PatternError, select};
 use k3sup_rs_template::{HostVars, LookupContext, Var, Vars};
 
+use super::NodeSettings;
 use super::connection::{Become, Connection};
 use super::origin::InventoryOrigin;
 
@@ -75,6 +76,11 @@ impl Host {
     /// Returns the host's role, derived from its groups.
     pub fn role(&self) -> Option<Role> {
         self.role
+    }
+
+    /// Returns the host's settings.
+    pub fn settings(&self) -> NodeSettings<'_> {
+        NodeSettings::of(&self.vars)
     }
 
     /// Returns the connection settings.

@@ -4,9 +4,8 @@ use k3sup_rs_core::limits::{
     AGENT_LB_PORT, CLIENT_PORT, K3S_METRICS_PORT, KUBELET_PORT, PEER_PORT,
 };
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_distribution::settings::{eval_host_var, server_port};
 use k3sup_rs_distribution::{NodeInputs, NodeReads};
-use k3sup_rs_inventory::{GIVEN_NODE_NAME, can_name_node, is_named_by_hostname};
+use k3sup_rs_inventory::{NodeSettings, can_name_node, is_named_by_hostname};
 use k3sup_rs_protocol::k3s::flags;
 use k3sup_rs_protocol::layout::{
     Distribution, K3sNode, Layout, Role, ServerComponents, external_installation,
@@ -76,15 +75,15 @@ pub(crate) fn describe_node(inputs: NodeInputs<'_>) -> K3sNode {
             has_kubelet: !adopted.is_on("disable-agent"),
             ..layout.k3s_node(role, &adopted.node_name)
         },
-        None => layout.k3s_node(role, &own_node_name(engine, vars, name, facts)),
+        None => layout.k3s_node(role, &own_node_name(vars, name, facts)),
     };
     K3sNode { duties: server_components(engine, vars), ..node }
 }
 
 /// Returns the name of a node that k3sup-rs installs on the host `name`. A node that is named after
 /// its machine, or by a flag, keeps the name that it was installed with.
-fn own_node_name(engine: &Engine, vars: &Vars, name: &str, facts: &Facts) -> String {
-    let given = eval_host_var(engine, vars, GIVEN_NODE_NAME);
+fn own_node_name(vars: &Vars, name: &str, facts: &Facts) -> String {
+    let given = NodeSettings::of(vars).given_node_name();
     if given.is_none() && !is_named_by_hostname(name, vars) {
         return name.to_owned();
     }
@@ -109,23 +108,22 @@ pub fn server_components(engine: &Engine, vars: &Vars) -> ServerComponents {
         .ok()
         .and_then(|evaluated| evaluated.value.as_object().cloned())
         .unwrap_or_default();
-    let role = configured_role(engine, vars);
+    let role = configured_role(vars);
     let role_settings = flags::settings_for_server_role(&role).unwrap_or_default().iter();
     let role_settings = role_settings.map(|key| ((*key).to_owned(), Json::Bool(true)));
     flags::server_components(&config.into_iter().chain(role_settings).collect())
 }
 
 /// Returns the variable `server_role`, which defaults to `all`.
-pub(crate) fn configured_role(engine: &Engine, vars: &Vars) -> String {
-    eval_host_var(engine, vars, "server_role").unwrap_or_else(|| "all".to_owned())
+pub(crate) fn configured_role(vars: &Vars) -> String {
+    NodeSettings::of(vars).server_role().unwrap_or_else(|| "all".to_owned())
 }
 
 /// Returns the addresses and ports that a K3s node listens on, including the kubelet's. `is_lab` is
 /// set for a host simulated by `k3sup-rs lab`, where a server binds `node_ip` instead of the
 /// wildcard address and an agent has no listeners.
 pub(crate) fn k3s_listeners(
-    engine: &Engine,
-    vars: &Vars,
+    settings: NodeSettings<'_>,
     role: Role,
     is_lab: bool,
     node_ip: &str,
@@ -135,9 +133,9 @@ pub(crate) fn k3s_listeners(
     let mut listeners = match role {
         Role::LoadBalancer => Vec::new(),
         Role::Agent => vec![listener("127.0.0.1", AGENT_LB_PORT)],
-        Role::Server => vec![listener(wildcard, server_port(engine, vars))],
+        Role::Server => vec![listener(wildcard, settings.server_port())],
     };
-    if role == Role::Server && eval_host_var(engine, vars, "datastore_endpoint").is_none() {
+    if role == Role::Server && settings.datastore_endpoint().is_none() {
         listeners.extend([listener(node_ip, CLIENT_PORT), listener(node_ip, PEER_PORT)]);
     }
     if role != Role::LoadBalancer {
@@ -164,7 +162,7 @@ mod tests {
         };
         let k3s = installed.map(installation).into_iter().collect();
         let facts = Facts { hostname: hostname.to_owned(), k3s, ..Facts::default() };
-        own_node_name(&Engine::new(), &vars, host, &facts)
+        own_node_name(&vars, host, &facts)
     }
 
     #[test]

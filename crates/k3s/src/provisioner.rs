@@ -11,6 +11,7 @@ use k3sup_rs_distribution::{
     Files, FirewallNeeds, KubernetesNode, NodeInputs, Preparation, Provisioner, RunState,
     SettingLookup,
 };
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_protocol::k3s::installed::DERIVED_PREFIX;
 use k3sup_rs_protocol::layout::{K3sNode, Role, ServerComponents};
 use k3sup_rs_template::{Engine, Vars};
@@ -40,7 +41,7 @@ impl Provisioner for K3sProvisioner {
 
     fn listeners(&self, node: NodeInputs<'_>) -> Vec<(String, u16)> {
         let is_lab = node.facts.lab_root.is_some();
-        node::k3s_listeners(node.engine, node.vars, node.role, is_lab, node.node_ip)
+        node::k3s_listeners(NodeSettings::of(node.vars), node.role, is_lab, node.node_ip)
     }
 
     fn k3s_node(&self, node: NodeInputs<'_>) -> Option<K3sNode> {

@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_distribution::{HostPreparation, KubernetesNode, NodeInputs, Preparation, RunState};
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_node::node::config::ClusterNetwork;
 use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
 use k3sup_rs_protocol::{KubernetesApi, Read};
-use k3sup_rs_template::{Engine, Var, Vars};
+use k3sup_rs_template::Var;
 use serde_json::json;
 
 use self::release::{ReleaseResolver, ReleaseSettings};
@@ -33,7 +33,7 @@ const SERVER_LABELS: [&str; 2] =
     ["node-role.kubernetes.io/control-plane=true", "node-role.kubernetes.io/etcd=true"];
 
 /// A server or agent that takes part in the run.
-struct NodeSettings {
+struct NodePlan {
     name: String,
     role: Role,
     is_read_only: bool,
@@ -46,7 +46,7 @@ struct NodeSettings {
     network: Option<ClusterNetwork>,
 }
 
-impl NodeSettings {
+impl NodePlan {
     /// Returns the programs that the node runs.
     fn programs(&self) -> Vec<&'static str> {
         let control_plane = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
@@ -73,26 +73,17 @@ pub fn current_release_path(layout: &Layout) -> String {
     format!("{}/current", releases_dir(layout))
 }
 
-/// Returns whether a host with these variables runs Kubernetes.
-fn is_enabled(engine: &Engine, vars: &Vars) -> bool {
-    eval_host_var(engine, vars, VERSION).is_some()
-}
-
 /// Describes the node's part in Kubernetes. Lab hosts share one machine, so they run no pods.
 pub(crate) fn describe(node: NodeInputs<'_>) -> Option<KubernetesNode> {
-    if node.role == Role::LoadBalancer || !is_enabled(node.engine, node.vars) {
+    let settings = NodeSettings::of(node.vars);
+    if node.role == Role::LoadBalancer || settings.kubernetes_version().is_none() {
         return None;
     }
     let kubeconfig = node.layout.admin_kubeconfig(Distribution::Embedded);
     Some(KubernetesNode {
         api: (node.role == Role::Server).then_some(KubernetesApi { kubeconfig, k3s: None }),
-        has_kubelet: node.facts.lab_root.is_none() && !disables_agent(node.engine, node.vars),
+        has_kubelet: node.facts.lab_root.is_none() && !settings.disable_agent(),
     })
-}
-
-fn disables_agent(engine: &Engine, vars: &Vars) -> bool {
-    let setting = "(config | default({}))['disable-agent'] | default(false) | bool";
-    engine.condition(setting, vars) == Ok(true)
 }
 
 fn bad_input(reason: impl Into<String>) -> Failure {
@@ -100,7 +91,7 @@ fn bad_input(reason: impl Into<String>) -> Failure {
 }
 
 /// Returns the reachable nodes, or none if the inventory has no Kubernetes.
-fn node_settings(run: &dyn RunState) -> Result<Vec<NodeSettings>, Failure> {
+fn node_plans(run: &dyn RunState) -> Result<Vec<NodePlan>, Failure> {
     if !run.hosts().iter().any(|host| host.inventory_vars.get(VERSION).is_some()) {
         return Ok(Vec::new());
     }
@@ -116,15 +107,16 @@ fn node_settings(run: &dyn RunState) -> Result<Vec<NodeSettings>, Failure> {
             without.push(host.name);
             continue;
         };
-        let network = (role == Role::Server).then(|| network::configured(engine, &vars));
-        nodes.push(NodeSettings {
+        let settings = NodeSettings::of(&vars);
+        let network = (role == Role::Server).then(|| network::configured(settings));
+        nodes.push(NodePlan {
             name: host.name.to_owned(),
             role,
             is_read_only: host.is_read_only,
             is_lab: facts.lab_root.is_some(),
             layout: layout.clone(),
             architecture: facts.architecture.clone(),
-            runs_pods: facts.lab_root.is_none() && !disables_agent(engine, &vars),
+            runs_pods: facts.lab_root.is_none() && !settings.disable_agent(),
             release,
             network: network.transpose().map_err(invalid)?,
         });
@@ -141,7 +133,7 @@ pub(crate) async fn prepare(
     run: &mut dyn RunState,
     installs: bool,
 ) -> Result<Preparation, Failure> {
-    let nodes = node_settings(run)?;
+    let nodes = node_plans(run)?;
     let mut preparation =
         Preparation { differences: network::differences(&nodes), ..Preparation::default() };
     // `replace` must know that the new node can join before the old one leaves.
@@ -196,7 +188,7 @@ pub(crate) async fn prepare(
 
 /// Refuses changes that `up` cannot make to a cluster that exists.
 pub(crate) fn check_changes(run: &dyn RunState) -> Result<(), Failure> {
-    let nodes = node_settings(run)?;
+    let nodes = node_plans(run)?;
     versions::check_unchanged(run, !nodes.is_empty())?;
     network::check_unchanged(run, &nodes)
 }

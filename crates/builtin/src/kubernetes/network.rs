@@ -4,23 +4,17 @@ use std::path::Path;
 
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::RunState;
-use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_node::node::config::{ClusterNetwork, ConfigValues, ServerConfig};
-use k3sup_rs_template::{Engine, Vars};
 
-use super::{NodeSettings, bad_input};
+use super::{NodePlan, bad_input};
 
 const SETTINGS: [&str; 4] = ["cluster-cidr", "service-cidr", "cluster-dns", "cluster-domain"];
 
-/// Returns the networks that a server with these variables would have.
-pub(super) fn configured(engine: &Engine, vars: &Vars) -> Result<ClusterNetwork, String> {
-    let setting = |key: &str| {
-        let expression =
-            format!("[(config | default({{}}))['{key}'] | default([])] | flatten | join(',')");
-        eval_host_var(engine, vars, &expression)
-    };
+/// Returns the networks that a server with these settings would have.
+pub(super) fn configured(settings: NodeSettings<'_>) -> Result<ClusterNetwork, String> {
     let given: Vec<(&str, String)> =
-        SETTINGS.into_iter().filter_map(|key| Some((key, setting(key)?))).collect();
+        SETTINGS.into_iter().filter_map(|key| Some((key, settings.config_text(key)?))).collect();
     let required = [("kubernetes-dir", "/"), ("node-name", "localhost"), ("node-ip", "127.0.0.1")];
     let flags = given.iter().map(|(key, value)| (*key, value.as_str())).chain(required);
     let values = ConfigValues::from_command_line(flags.map(|(key, value)| (key, vec![value])));
@@ -34,17 +28,17 @@ pub(super) fn configured(engine: &Engine, vars: &Vars) -> Result<ClusterNetwork,
 }
 
 /// Describes the servers whose networks differ from the first one's.
-pub(super) fn differences(nodes: &[NodeSettings]) -> Vec<String> {
+pub(super) fn differences(nodes: &[NodePlan]) -> Vec<String> {
     let mut servers = nodes.iter().filter(|node| node.network.is_some());
     let Some(first) = servers.next() else { return Vec::new() };
-    let difference = |node: &NodeSettings| {
+    let difference = |node: &NodePlan| {
         format!("{} and {} must have the same `{}`", first.name, node.name, SETTINGS.join("`, `"))
     };
     servers.filter(|node| node.network != first.network).map(difference).collect()
 }
 
 /// Refuses networks other than those in which the cluster has assigned addresses.
-pub(super) fn check_unchanged(run: &dyn RunState, nodes: &[NodeSettings]) -> Result<(), Failure> {
+pub(super) fn check_unchanged(run: &dyn RunState, nodes: &[NodePlan]) -> Result<(), Failure> {
     let running = run.cluster_view().and_then(|view| view.kubernetes.as_ref());
     let wanted = nodes.iter().find_map(|node| node.network.as_ref());
     let Some((running, wanted)) = running.zip(wanted) else { return Ok(()) };

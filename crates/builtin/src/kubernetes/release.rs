@@ -15,7 +15,7 @@ use k3sup_rs_template::{Engine, Vars};
 use serde_json::{Value as Json, json};
 
 use super::versions::VersionChoice;
-use super::{NodeSettings, VERSION, bad_input};
+use super::{NodePlan, VERSION, bad_input};
 
 /// The default for `kubernetes_artifact_url`.
 const ARTIFACT_URL: &str = "https://dl.k8s.io/release";
@@ -92,7 +92,7 @@ impl ReleaseResolver {
     /// Returns the value of `kubernetes_source` for `node`.
     pub(super) async fn resolve(
         &mut self,
-        node: &NodeSettings,
+        node: &NodePlan,
         choice: &VersionChoice,
     ) -> Result<Json, Failure> {
         let mut programs = Vec::new();
@@ -128,7 +128,7 @@ impl ReleaseResolver {
     }
 
     /// Returns the kubectl for a server. A node runs without one, so a mirror may lack it.
-    async fn kubectl(&mut self, node: &NodeSettings) -> Option<PathBuf> {
+    async fn kubectl(&mut self, node: &NodePlan) -> Option<PathBuf> {
         if node.role != Role::Server || node.is_lab || self.kubectl_error.is_some() {
             return None;
         }
@@ -138,11 +138,7 @@ impl ReleaseResolver {
         })
     }
 
-    async fn program(
-        &mut self,
-        node: &NodeSettings,
-        name: &str,
-    ) -> Result<Option<PathBuf>, Failure> {
+    async fn program(&mut self, node: &NodePlan, name: &str) -> Result<Option<PathBuf>, Failure> {
         let (settings, architecture) = (&node.release, node.architecture.as_str());
         let version = &settings.version;
         let dir = for_architecture(&settings.bin_dir, architecture).ok_or_else(|| {

@@ -11,7 +11,7 @@ use k3sup_rs_protocol::ReadResult;
 use k3sup_rs_protocol::layout::Role;
 use k3sup_rs_template::Var;
 
-use super::{NodeSettings, VERSION, bad_input, current_release_read};
+use super::{NodePlan, VERSION, bad_input, current_release_read};
 
 /// A node's version before and after the run.
 pub(super) struct VersionChoice {
@@ -59,7 +59,7 @@ fn joins(run: &dyn RunState, name: &str) -> Option<bool> {
 /// Returns the versions of the nodes that have programs, after checking the version skew.
 pub(super) async fn choose(
     run: &mut dyn RunState,
-    nodes: &[NodeSettings],
+    nodes: &[NodePlan],
 ) -> Result<BTreeMap<String, VersionChoice>, Failure> {
     let reads_of = |host: &RunHost<'_>| {
         let cluster = run.cluster_read(host.name).filter(|_| host.role == Some(Role::Server));

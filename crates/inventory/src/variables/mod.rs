@@ -25,6 +25,7 @@ mod normalize;
 mod outline;
 mod references;
 mod schema;
+pub(crate) mod settings;
 mod stages;
 mod syntax;
 mod usage;

@@ -7,8 +7,8 @@ use k3sup_rs_cluster::checks::requirements::accepts_cgroup_v1;
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_distribution::{RunHost, RunState};
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_protocol::layout::Layout;
 use k3sup_rs_protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_template::Var;
@@ -20,10 +20,6 @@ const FIRST_REFUSING: &str = "v1.35.0";
 
 /// The timeout for searching a host's settings, in milliseconds.
 const SEARCH_TIMEOUT_MS: u64 = 30_000;
-
-/// The kubelet's settings as the inventory gives them.
-const INVENTORY_SETTINGS: &str =
-    "[(config | default({}))['kubelet-arg'] | default([]), kubelet_config | default({})] | to_json";
 
 impl ReleasePlanner<'_> {
     /// Checks every host that first gets K3s 1.35 or later now. `applies_settings` says whether the
@@ -40,15 +36,10 @@ impl ReleasePlanner<'_> {
         self.run.read_hosts(searches).await;
         let is_refused = |host: &RunHost<'_>| {
             let Some(layout) = self.cgroup_v1_upgrade(*host) else { return false };
-            let mut settings = installed_settings(self.run, host.name, layout);
-            if applies_settings {
-                settings.extend(eval_host_var(
-                    self.run.engine(),
-                    host.inventory_vars,
-                    INVENTORY_SETTINGS,
-                ));
-            }
-            !settings.iter().any(|text| accepts_cgroup_v1(text))
+            let settings = installed_settings(self.run, host.name, layout);
+            let is_accepted = settings.iter().any(|text| accepts_cgroup_v1(text))
+                || (applies_settings && NodeSettings::of(host.inventory_vars).accepts_cgroup_v1());
+            !is_accepted
         };
         let refused: Vec<&str> =
             self.run.hosts().into_iter().filter(is_refused).map(|host| host.name).collect();

@@ -17,6 +17,7 @@ use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_cluster::snapshots::endpoint;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::{HostPreparation, Preparation, RunState};
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_protocol::Facts;
 use k3sup_rs_protocol::k3s::flags;
 use k3sup_rs_protocol::layout::{Distribution, Role, external_installation};
@@ -149,12 +150,9 @@ impl<'a> ReleasePlanner<'a> {
     /// Returns whether the inventory gives any server an external datastore, including servers that
     /// are offline.
     fn has_datastore(&self) -> bool {
-        let hosts = self.run.hosts_with_vars().into_iter();
-        hosts.filter(|(host, _)| host.role == Some(Role::Server)).any(|(_, vars)| {
-            let evaluated = value(self.run.engine(), &vars, "datastore_endpoint | default('')");
-            // A value that depends on the host's facts is evaluated once the host responds.
-            evaluated
-                .is_ok_and(|(endpoint, _)| endpoint.as_str().is_some_and(|text| !text.is_empty()))
+        // A value that depends on the host's facts is evaluated once the host responds.
+        self.run.hosts_with_vars().iter().any(|(host, vars)| {
+            host.role == Some(Role::Server) && NodeSettings::of(vars).datastore_endpoint().is_some()
         })
     }
 
@@ -175,7 +173,7 @@ impl<'a> ReleasePlanner<'a> {
                 return Err(bad_input("`config` must be a mapping of K3s's settings".to_owned()));
             };
             if role == Role::Server {
-                let server_role = configured_role(engine, &vars);
+                let server_role = configured_role(&vars);
                 let role_settings =
                     flags::settings_for_server_role(&server_role).ok_or_else(|| {
                         bad_input(format!(

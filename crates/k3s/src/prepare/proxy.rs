@@ -11,12 +11,11 @@ use ipnet::IpNet;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::{RunHost, RunState};
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_protocol::k3s::installed::parse_environment;
 use k3sup_rs_protocol::layout::Role;
 use k3sup_rs_protocol::{Read, ReadResult};
 use serde_json::Value as Json;
-
-use super::value;
 
 /// The maximum size of the service's environment file.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -33,8 +32,7 @@ pub(crate) async fn check_exemptions(run: &mut dyn RunState) -> Result<(), Failu
             let address = address.or_else(|| host.facts?.default_address.clone());
             servers.extend(address.and_then(|it| it.parse::<IpAddr>().ok()));
         }
-        let environment = value(run.engine(), &vars, "k3s_env | default({})").ok();
-        let environment = environment.map_or_default(|it| texts(&it.0));
+        let environment = texts(&NodeSettings::of(&vars).k3s_env().into());
         if host.k3s.is_some()
             && !host.is_read_only
             && setting(&environment, "HTTPS_PROXY").is_some()

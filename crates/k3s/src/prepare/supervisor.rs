@@ -2,7 +2,8 @@
 
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_distribution::network::NodeNetwork;
-use k3sup_rs_distribution::settings::{eval_host_var, server_port, server_url};
+use k3sup_rs_distribution::settings::server_url;
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_protocol::Facts;
 use k3sup_rs_protocol::layout::Role;
 use k3sup_rs_template::{Engine, Vars};
@@ -14,9 +15,9 @@ use k3sup_rs_template::{Engine, Vars};
 /// `pkg/cluster/https.go`).
 pub fn k3s_supervisor(engine: &Engine, vars: &Vars, facts: &Facts) -> Option<String> {
     let installed = facts.k3s.iter().find(|installed| installed.role() == Role::Server);
+    let settings = NodeSettings::of(vars);
     let setting = |name: &str| {
-        eval_host_var(engine, vars, &format!("(config | default({{}}))['{name}']"))
-            .or_else(|| Some(installed?.setting(name)?.to_owned()))
+        settings.config_text(name).or_else(|| Some(installed?.setting(name)?.to_owned()))
     };
     let port = |name: &str| setting(name)?.parse::<u16>().ok().filter(|port| *port != 0);
     let port = port("supervisor-port").or_else(|| port("https-listen-port"));
@@ -27,7 +28,7 @@ pub fn k3s_supervisor(engine: &Engine, vars: &Vars, facts: &Facts) -> Option<Str
         Some(bind) if ![node_ip.as_str(), "0.0.0.0", "::"].contains(&bind.as_str()) => {
             if bind.contains(':') { "::1" } else { "127.0.0.1" }
         }
-        _ if port == server_port(engine, vars) => return None,
+        _ if port == settings.server_port() => return None,
         _ => node_ip.as_str(),
     };
     Some(server_url(address, port).trim_start_matches("https://").to_owned())
