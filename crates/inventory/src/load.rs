@@ -180,15 +180,7 @@ impl Inventory {
     /// Parses the arguments of `-e`: `name=value …`, a YAML or JSON mapping, or `@file`. Later
     /// arguments take precedence.
     pub fn extra_vars<S: AsRef<str>>(arguments: &[S]) -> Result<ExtraVars, Vec<SourceDiagnostic>> {
-        Self::extra_vars_with(arguments, None)
-    }
-
-    /// Like [`Inventory::extra_vars`]; files may be encrypted.
-    pub fn extra_vars_with<S: AsRef<str>>(
-        arguments: &[S],
-        lookup_context: Option<Arc<dyn LookupContext>>,
-    ) -> Result<ExtraVars, Vec<SourceDiagnostic>> {
-        read_extra_vars(arguments, lookup_context).map(|(vars, _)| vars)
+        read_extra_vars(arguments, None).map(|(vars, _)| vars)
     }
 }
 

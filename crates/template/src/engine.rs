@@ -117,28 +117,8 @@ impl Engine {
     }
 
     /// Evaluates the templates in `terms` and runs the lookup `name`, which yields the items of a
-    /// `with_NAME` loop.
-    pub fn lookup(
-        &self,
-        name: &str,
-        terms: &Json,
-        vars: &Vars,
-    ) -> Result<EvaluatedValue, TemplateError> {
-        self.lookup_with_trust(name, terms, vars).map(|(evaluated, _)| evaluated)
-    }
-
-    /// Like [`Engine::lookup`], but also returns whether the items are trusted.
-    pub fn lookup_with_trust(
-        &self,
-        name: &str,
-        terms: &Json,
-        vars: &Vars,
-    ) -> Result<(EvaluatedValue, Trust), TemplateError> {
-        self.loop_items(name, terms, "", vars)
-    }
-
-    /// Like [`Engine::lookup_with_trust`], for a loop over the module `module`. The module
-    /// determines whether `with_first_found` searches `templates/`, `vars/` or `files/`.
+    /// `with_NAME` loop, and whether they are trusted. The loop's `module` determines whether
+    /// `with_first_found` searches `templates/`, `vars/` or `files/`.
     pub fn loop_items(
         &self,
         name: &str,

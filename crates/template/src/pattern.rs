@@ -60,11 +60,6 @@ impl Pattern {
     }
 
     /// Returns all matches in `text` in order, like Python's `finditer`.
-    pub fn find_all<'t>(&self, text: &'t str) -> Result<Vec<Captures<'t>>, String> {
-        self.find_iter(text).collect()
-    }
-
-    /// Like [`Self::find_all`], one match at a time.
     pub fn find_iter<'t>(
         &self,
         text: &'t str,
