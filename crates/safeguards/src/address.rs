@@ -16,8 +16,9 @@ use k3sup_rs_cluster::virtual_ip::first_own_address;
 use k3sup_rs_core::address::authority;
 use k3sup_rs_core::limits::AGENT_HEALTH_PORT;
 use k3sup_rs_distribution::network::NodeNetwork;
-use k3sup_rs_distribution::settings::{configured_address, eval_host_var, server_port, server_url};
+use k3sup_rs_distribution::settings::{configured_address, eval_host_var, server_url};
 use k3sup_rs_distribution::{KubernetesNode, NodeInputs};
+use k3sup_rs_inventory::NodeSettings;
 use serde_json::Value as Json;
 
 use crate::distribution::{node_reads, provisioner};
@@ -85,7 +86,7 @@ impl NodeLocation {
         let layout = Layout::on_host(distribution, role, facts);
         // A modem or a VPN can take the default route. The server then keeps its address until the user decides.
         let installed = is_inferred.then(|| installed_address(&layout, facts)).flatten();
-        let port = server_port(engine, vars);
+        let port = NodeSettings::of(vars).server_port();
         let url = server_url(installed.as_ref().unwrap_or(&node_ip), port);
         let supervisor = match role {
             // An agent's health endpoint is on loopback. A lab host (a simulated host, which has a

@@ -10,7 +10,8 @@ use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::VXLAN_PORT;
 use k3sup_rs_distribution::FirewallNeeds;
-use k3sup_rs_distribution::settings::{configured_address, configured_api_vip};
+use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_inventory::NodeSettings;
 use serde_json::{Value as Json, json};
 
 use super::Run;
@@ -148,7 +149,7 @@ impl<'a> FirewallHost<'a> {
         if list("cni | default('')")? == ["none"] {
             extra_ports.extend(PLUGIN_PORTS);
         }
-        let uses_vrrp = role == Role::Server && configured_api_vip(engine, vars).is_some();
+        let uses_vrrp = role == Role::Server && NodeSettings::of(vars).api_vip_address().is_some();
         Ok(Self { name, role, port, extra_ports, open_ports, networks, uses_vrrp })
     }
 

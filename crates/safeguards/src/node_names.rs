@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_ansible::inventory::{GIVEN_NODE_NAME, has_two_names};
+use k3sup_rs_ansible::inventory::has_two_names;
 use k3sup_rs_ansible::template::{Var, Vars};
 use k3sup_rs_cluster::protocol::Facts;
-use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_inventory::NodeSettings;
 
 use crate::Run;
 use k3sup_rs_runner::hosts::host::HostRun;
@@ -67,7 +67,7 @@ fn exceptions<'a>(machines: &[Machine<'a>]) -> BTreeSet<&'a str> {
 pub(crate) fn warn_about_kept_names(run: &Run<'_>) {
     for Machine { name, vars, .. } in run.hosts.iter().filter_map(Machine::of) {
         let actual = run.cluster.node_name(name);
-        let given = eval_host_var(&run.context.engine, vars, GIVEN_NODE_NAME);
+        let given = NodeSettings::of(vars).given_node_name();
         if let Some(given) = given.filter(|given| !given.eq_ignore_ascii_case(actual)) {
             run.context.warn(format!(
                 "{name}: its node keeps the name {actual}; `node-name` ({given}) applies only to a \

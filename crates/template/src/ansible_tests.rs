@@ -134,7 +134,9 @@ fn lookups_and_plugins_use_the_control_node() {
         ("lookup('vars', 'na' ~ 'me')", json!("web")),
         ("lookup('file', 'none', errors='ignore') is none", json!(true)),
     ]);
-    let with = |name: &str, terms: Json| Engine::new().loop_items(name, &terms, "", &vars()).unwrap().0.value;
+    let with = |name: &str, terms: Json| {
+        Engine::new().loop_items(name, &terms, "", &vars()).unwrap().0.value
+    };
     assert_eq!(with("items", json!(["{{ nums }}", 7])), json!([3, 1, 2, 1, 7]));
     assert_eq!(with("dict", json!("{{ {'a': 1} }}")), json!([{"key": "a", "value": 1}]));
     assert_eq!(

@@ -119,18 +119,18 @@ settings! {
     flannel_backend: Option<String> = "config.flannel-backend",
     flannel_iface: Option<String> = "config.flannel-iface",
     https_listen_port: Option<u16> = "config.https-listen-port",
+    kube_proxy_arg: Vec<String> = "config.kube-proxy-arg",
     kubelet_arg: Vec<String> = "config.kubelet-arg",
     lb_server_port: Option<u16> = "config.lb-server-port",
     node_name: Option<String> = "config.node-name",
+    protect_kernel_defaults: String = "config.protect-kernel-defaults",
     secrets_encryption: bool = "config.secrets-encryption",
 
     ansible_host: Option<String>,
     ansible_hostname: Option<String>,
     ansible_nodename: Option<String>,
-    ansible_remote_tmp: String,
     ansible_ssh_host: Option<String>,
     given_node_name: Option<String> = crate::GIVEN_NODE_NAME,
-    inventory_dir: Option<String>,
 }
 
 impl<'a> NodeSettings<'a> {
@@ -168,6 +168,13 @@ impl<'a> NodeSettings<'a> {
     pub fn host_address(self, name: &str) -> String {
         let ssh_host = || self.ansible_ssh_host().filter(|_| name.parse::<IpAddr>().is_err());
         self.ansible_host().or_else(ssh_host).unwrap_or_else(|| name.to_owned())
+    }
+
+    /// Returns the environment of the node's service, which has a variable per distribution.
+    pub fn environment(self) -> Map<String, Json> {
+        Some(self.service_environment())
+            .filter(|map| !map.is_empty())
+            .unwrap_or_else(|| self.k3s_env())
     }
 
     /// Returns whether the inventory lets the kubelet start with cgroup v1.
@@ -270,13 +277,7 @@ mod tests {
 
     #[test]
     fn every_setting_is_a_variable_of_the_catalog_a_flag_or_a_variable_of_ansible() {
-        let others = [
-            "ansible_hostname",
-            "ansible_nodename",
-            "ansible_remote_tmp",
-            "inventory_dir",
-            GIVEN_NODE_NAME,
-        ];
+        let others = ["ansible_hostname", "ansible_nodename", GIVEN_NODE_NAME];
         for path in PATHS {
             let is_known = find_path(path).is_some()
                 || path.strip_prefix("config.").and_then(flags::find).is_some()

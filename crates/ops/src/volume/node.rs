@@ -64,7 +64,7 @@ impl<'a> NodeSession<'a> {
             settings.config(&inventory.cluster_name, node, inventory.distribution, &layout, root);
         config.inventory_files = volumes::destinations(&engine, &host.vars, root);
         if role == Role::Agent {
-            volumes::check_agent_keys(&engine, &config, inventory.servers().map(|it| &it.vars))?;
+            volumes::check_agent_keys(&config, inventory.servers().map(|it| &it.vars))?;
         }
         Ok(Self {
             connector,

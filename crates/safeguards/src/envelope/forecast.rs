@@ -17,9 +17,9 @@ use k3sup_rs_cluster::protocol::{
 };
 use k3sup_rs_cluster::snapshots::expired;
 use k3sup_rs_core::yaml;
-use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::{Map, Value as Json, json};
 
+use crate::node::settings_of;
 use crate::phases::repair::gets_release;
 use crate::phases::repair::previous_files::{RESTART, RESTART_MARKER};
 use crate::{NodeLocation, Run};
@@ -326,11 +326,6 @@ async fn object_changes(run: &mut Run<'_>, forecast: &mut Forecast) -> Vec<Objec
 
 /// Returns the number of snapshots on the targeted servers that exceed the inventory's retention.
 pub(super) async fn expiring_snapshots(run: &mut Run<'_>) -> usize {
-    let setting = |run: &Run<'_>, host: &HostRun, key: &str, otherwise: &str| {
-        let expression =
-            format!("(config | default({{}}))['etcd-snapshot-{key}'] | default({otherwise})");
-        eval_host_var(&run.context.engine, &host.fleet.vars, &expression)
-    };
     let listing = |run: &Run<'_>, host: &HostRun| {
         let location = run
             .cluster
@@ -338,16 +333,16 @@ pub(super) async fn expiring_snapshots(run: &mut Run<'_>) -> usize {
             .get(host.name())
             .filter(|_| host.is_server() && !host.observe_only)?;
         let default = format!("{}/server/db/snapshots", location.layout.data_dir);
-        Some(Read::Directory { path: setting(run, host, "dir", "''").unwrap_or(default) })
+        Some(Read::Directory { path: settings_of(host).etcd_snapshot_dir().unwrap_or(default) })
     };
     run.read_all(run.hosts.iter().map(|host| Vec::from_iter(listing(run, host))).collect()).await;
     let count = |host: &HostRun| {
         let ReadResult::Names(Some(names)) = host.host_state.peek(&listing(run, host)?)? else {
             return None;
         };
-        let keep =
-            setting(run, host, "retention", "k3sup_setting('snapshot.retention')")?.parse().ok()?;
-        let base = setting(run, host, "name", "k3sup_setting('snapshot.name')")?;
+        let settings = settings_of(host);
+        let keep = settings.etcd_snapshot_retention().or_else(|| settings.snapshot_retention())?;
+        let base = settings.etcd_snapshot_name().or_else(|| settings.snapshot_name())?;
         let node = run.cluster.node_name(host.name());
         Some(expired(names.iter().map(String::as_str), &base, node, keep).len())
     };

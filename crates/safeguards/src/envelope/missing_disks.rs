@@ -9,7 +9,7 @@ use crate::survey::inspection::{find_missing_disks, snapshot_directory, store_di
 
 /// Keeps `reset` from reporting data as erased that stays.
 pub(super) async fn before_erasing(run: &mut Run<'_>) -> Result<(), Failure> {
-    let missing = find_missing_disks(run, |_, _, layout| Some(store_directory(layout))).await;
+    let missing = find_missing_disks(run, |_, layout| Some(store_directory(layout))).await;
     missing
         .first_key_value()
         .map_or(Ok(()), |it| Err(refuse(it, "the data on that disk would stay")))
@@ -21,7 +21,7 @@ pub(super) async fn check_snapshot_directory(
     run: &mut Run<'_>,
     is_new: bool,
 ) -> Result<(), Failure> {
-    let mut paths = run.hosts.iter().filter_map(|host| snapshot_directory(run, host));
+    let mut paths = run.hosts.iter().filter_map(snapshot_directory);
     if let Some(path) = paths.find(|path| !path.starts_with('/')) {
         let message = format!(
             "`etcd-snapshot-dir` is the relative path {path}, in which no command finds snapshots"
@@ -32,7 +32,7 @@ pub(super) async fn check_snapshot_directory(
     if !is_new {
         return Ok(());
     }
-    let missing = find_missing_disks(run, |run, host, _| snapshot_directory(run, host)).await;
+    let missing = find_missing_disks(run, |host, _| snapshot_directory(host)).await;
     missing.first_key_value().map_or(Ok(()), |it| Err(refuse(it, "no snapshot would be saved")))
 }
 

@@ -9,7 +9,6 @@ use k3sup_rs_ansible::template::Var;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::risk::{Harm, Risk};
-use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::json;
 
 use super::applied::{AppliedRecord, Difference, DigestKey, Input, Slip, SlipSearch, Target};
@@ -22,6 +21,7 @@ use super::recording::now_unix_s;
 use super::spec::SettingsPolicy;
 use super::{Envelope, agent_settings, hazards, project, restarts};
 use crate::cluster_variables::complete_cluster_variables;
+use crate::node::settings_of;
 use crate::observe::ClusterRun as _;
 use crate::phases::repair::gets_release;
 use crate::survey::inspection::find_overrides;
@@ -273,14 +273,15 @@ async fn add_expiry(run: &mut Run<'_>, plan: &mut ChangePlan) -> Option<Slip> {
 
 /// Like [`add_expiry`], for S3.
 fn add_s3_expiry(run: &Run<'_>, plan: &mut ChangePlan) -> Option<Slip> {
-    const KEPT: &str = "(config | default({}))['etcd-s3-retention'] | default(snapshot.s3.retention) \
-        | default(k3sup_setting('snapshot.retention')) if snapshot.s3 is defined else ''";
     let names = ["snapshot.s3.retention", "config.etcd-s3-retention"];
     let is_retention = |change: &SettingChange| names.contains(&change.name.as_str());
     let is_chosen = plan.settings.iter().any(|it| is_retention(it) && it.after.is_some());
     let change = plan.settings.iter_mut().find(|it| is_retention(it) && it.before.is_some())?;
     let server = run.hosts.iter().find(|host| host.is_server())?;
-    let kept: usize = eval_host_var(&run.context.engine, &server.fleet.vars, KEPT)?.parse().ok()?;
+    let settings =
+        Some(settings_of(server)).filter(|settings| !settings.snapshot_s3().is_null())?;
+    let kept = settings.etcd_s3_retention().or_else(|| settings.s3_retention());
+    let kept = kept.or_else(|| settings.snapshot_retention())?;
     let is_lower = kept < change.before.as_ref()?.parse().ok()?;
     let effect = format!("deletes all but {kept} snapshots of each server from S3");
     is_lower.then(|| expire(change, effect)).filter(|_| !is_chosen)

@@ -2,9 +2,9 @@
 
 use k3sup_rs_cluster::health::{HealthFacts, HealthScope, HealthSettings, HostHealthFacts};
 use k3sup_rs_cluster::layout::{Distribution, Role};
-use k3sup_rs_distribution::settings::eval_host_var;
 
 use crate::Run;
+use crate::node::settings_of;
 use k3sup_rs_runner::hosts::fleet::FleetHost;
 use k3sup_rs_runner::hosts::host::HostRun;
 
@@ -60,8 +60,6 @@ pub(crate) fn has_custom_network(run: &Run<'_>) -> bool {
 }
 
 fn health_settings(run: &Run<'_>, server: &HostRun) -> HealthSettings {
-    let holds =
-        |condition: &str| run.context.engine.condition(condition, &server.fleet.vars) == Ok(true);
     let is_none = |key| node_setting(run, server, key).as_deref() == Some("none");
     let mut settings = HealthSettings {
         distribution: run.fleet.distribution,
@@ -80,8 +78,9 @@ fn health_settings(run: &Run<'_>, server: &HostRun) -> HealthSettings {
             settings.enforces_policies = !is_switched_on(run, server, "disable-network-policy");
         }
         Distribution::Embedded => {
-            settings.has_custom_network = is_none("cni") || holds("cni | default('') == 'none'");
-            settings.applies_dns = holds("kubernetes_dns | default(true) | bool");
+            settings.has_custom_network =
+                is_none("cni") || settings_of(server).cni().is_some_and(|cni| cni == "none");
+            settings.applies_dns = settings_of(server).kubernetes_dns();
         }
     }
     settings
@@ -91,10 +90,7 @@ fn health_settings(run: &Run<'_>, server: &HostRun) -> HealthSettings {
 fn node_setting(run: &Run<'_>, host: &HostRun, key: &str) -> Option<String> {
     let facts = host.facts().filter(|_| run.fleet.distribution == Distribution::K3s);
     let installed = facts.and_then(|facts| facts.k3s.iter().find_map(|it| it.settings.get(key)));
-    installed.map(|values| values.join(" ")).or_else(|| {
-        let expression = format!("(config | default({{}}))['{key}'] | default('') | string");
-        eval_host_var(&run.context.engine, &host.fleet.vars, &expression)
-    })
+    installed.map(|values| values.join(" ")).or_else(|| settings_of(host).config_text(key))
 }
 
 fn is_switched_on(run: &Run<'_>, host: &HostRun, key: &str) -> bool {

@@ -11,6 +11,7 @@ use futures::future::LocalBoxFuture;
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::protocol::Read;
 use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_ssh::RemoteError;
 
 use self::kubelet_copies::KubeletCopies;
@@ -30,6 +31,11 @@ pub(crate) struct NodeState {
     /// The read that tells why the node is not ready.
     pub(crate) ready_read: Option<Read>,
     kubelet_copies: KubeletCopies,
+}
+
+/// Returns the settings in the host's inventory variables.
+pub(crate) fn settings_of(host: &HostRun) -> NodeSettings<'_> {
+    NodeSettings::of(&host.fleet.vars)
 }
 
 pub(crate) fn state_of(host: &mut HostRun) -> &mut NodeState {

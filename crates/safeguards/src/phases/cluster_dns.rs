@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use crate::Run;
+use crate::node::settings_of;
 use crate::survey::components::kubelet_settings;
-use crate::survey::inspection::{cluster_networks, config_value};
+use crate::survey::inspection::cluster_networks;
 use k3sup_rs_runner::context::RunContext;
 use k3sup_rs_runner::hosts::host::HostRun;
 
@@ -35,7 +36,7 @@ pub(super) fn warn_about_cluster_dns(run: &Run<'_>) {
 
 fn dns_addresses(context: &RunContext<'_>, host: &HostRun) -> Vec<IpAddr> {
     let of_kubelet = kubelet_settings(context, host).items("cluster-dns").unwrap_or_default();
-    let lists = config_value(context, host, "cluster-dns").into_iter().chain(of_kubelet);
+    let lists = settings_of(host).config_text("cluster-dns").into_iter().chain(of_kubelet);
     lists.flat_map(|list| leading_addresses(&list)).collect()
 }
 

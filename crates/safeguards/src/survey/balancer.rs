@@ -6,12 +6,12 @@ use k3sup_rs_cluster::protocol::{
 };
 use k3sup_rs_core::address::authority;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
-use k3sup_rs_distribution::settings::{configured_vip, eval_host_var};
 
 use super::location_of;
 use super::reader::Reader;
 use crate::Run;
 use crate::address::NodeLocation;
+use crate::node::settings_of;
 use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The timeout of the request, which includes the load balancer's attempts at other servers.
@@ -27,15 +27,14 @@ pub(super) fn inspect_balancer(
     reader: &mut Reader<'_>,
     inspection: &mut HostInspection,
 ) {
-    let (engine, vars) = (&run.context.engine, &host.fleet.vars);
-    let variable = |expression: &str| eval_host_var(engine, vars, expression);
-    let (program, file, check_flags) = match variable("loadbalancer").as_deref() {
-        Some("nginx") => ("nginx", "nginx.conf", ["-t", "-c"]),
+    let settings = settings_of(host);
+    let (program, file, check_flags) = match settings.loadbalancer().as_str() {
+        "nginx" => ("nginx", "nginx.conf", ["-t", "-c"]),
         _ => ("haproxy", "haproxy.cfg", ["-c", "-f"]),
     };
     let mut balancer = BalancerInspection::default();
     program.clone_into(&mut balancer.program);
-    let virtual_ip = configured_vip(engine, vars);
+    let virtual_ip = settings.loadbalancer_vip_address();
     let keepalived = virtual_ip.as_ref().map(|_| "keepalived");
     // A load balancer outside `--limit` may hold the address.
     balancer.virtual_ip = virtual_ip.filter(|_| run.context.options.limit.is_none());
@@ -48,17 +47,16 @@ pub(super) fn inspect_balancer(
         balancer.config_error = reader.failure_of(&[program, check, file, &path]);
     }
     let servers = balanced_servers(run);
-    let ports = variable("k3sup_setting('loadbalancer_ports') | join(' ')").unwrap_or_default();
     let is_api =
         |port: &u16| *port == SUPERVISOR_PORT || servers.iter().any(|it| it.1.port == *port);
-    if let Some(port) = ports.split(' ').filter_map(|port| port.parse().ok()).find(is_api) {
+    if let Some(port) = settings.loadbalancer_ports().into_iter().find(is_api) {
         if let Some(config) = reader.text(&path).filter(|text| text.starts_with(HEADER)) {
             let missing = servers.iter().filter(|(_, server)| {
                 !config.contains(&format!(" {} ", authority(&server.server_address, server.port)))
             });
             balancer.missing_servers = missing.map(|(name, _)| (*name).to_owned()).collect();
         }
-        let bind = variable("loadbalancer_bind").unwrap_or_default();
+        let bind = settings.loadbalancer_bind();
         let address = match bind.trim_matches(['[', ']']) {
             "" | "*" | "0.0.0.0" | "::" => location.node_ip.as_str(),
             address => address,

@@ -1,11 +1,12 @@
 //! Reads the settings that the inventory gives the Kubernetes components of a host.
 
 use k3sup_rs_cluster::k3s::ComponentSettings;
-use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::{Map, Value as Json, json};
 
 use k3sup_rs_runner::context::RunContext;
 use k3sup_rs_runner::hosts::host::HostRun;
+
+use crate::node::settings_of;
 
 /// The key of the kubelet's arguments in `config`.
 pub(crate) const KUBELET: &str = "kubelet-arg";
@@ -15,14 +16,16 @@ pub(crate) fn inventory_settings(
     context: &RunContext<'_>,
     host: &HostRun,
 ) -> Option<(Map<String, Json>, Json)> {
-    let both = "[config | default({}, true), kubelet_config | default({}, true)] | to_json";
-    serde_json::from_str(&eval_host_var(&context.engine, &host.fleet.vars, both)?).ok()
+    let both = Json::from("{{ [config | default({}, true), kubelet_config | default({}, true)] }}");
+    serde_json::from_value(context.engine.evaluate(&both, &host.fleet.vars).ok()?.value).ok()
 }
 
 /// Returns the paths that the inventory variable `files` writes on the host, separated by spaces.
-pub(crate) fn file_destinations(context: &RunContext<'_>, host: &HostRun) -> String {
-    let paths = "files | default([], true) | map(attribute='dest') | join(' ')";
-    eval_host_var(&context.engine, &host.fleet.vars, paths).unwrap_or_default()
+pub(crate) fn file_destinations(host: &HostRun) -> String {
+    let files = settings_of(host).files();
+    let paths =
+        files.as_array().into_iter().flatten().filter_map(|file| file.get("dest")?.as_str());
+    paths.collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the file and the directory that the host's K3s copies for its kubelet, and without which it does not start.

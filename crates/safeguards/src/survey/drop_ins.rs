@@ -3,11 +3,11 @@
 use k3sup_rs_cluster::k3s::installed::is_list;
 use k3sup_rs_cluster::layout::{Distribution, Layout, is_skipped_drop_in};
 use k3sup_rs_core::yaml;
-use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::Value as Json;
 
 use super::reader::Reader;
 use crate::Run;
+use crate::node::settings_of;
 use crate::phases::repair::process::{process_age_s, process_read};
 use k3sup_rs_runner::hosts::host::HostRun;
 
@@ -126,9 +126,7 @@ pub(super) fn overrides(
     }
     let files: Vec<_> =
         paths.into_iter().filter_map(|path| Some((reader.text(&path)?, path))).collect();
-    let config = "config | default({}, true) | to_json";
-    let config = eval_host_var(&run.context.engine, &host.fleet.vars, config).unwrap_or_default();
-    compare(&serde_json::from_str(&config).unwrap_or_default(), &files)
+    compare(&settings_of(host).config().into(), &files)
 }
 
 /// Describes each setting that the run changes on `host`, and to which something on the host gives another value.
@@ -157,29 +155,22 @@ pub(super) fn overridden_changes(
     let files: Vec<_> =
         paths.into_iter().filter_map(|path| Some((reader.text(&path)?, path))).collect();
     found.extend(compare(&changes.into(), &files));
-    found.extend(overridden_variables(run, host, layout, reader));
+    found.extend(overridden_variables(host, layout, reader));
     found
 }
 
 /// Describes each environment variable that the run changes, and that a later `EnvironmentFile` of the unit sets.
 /// `Environment` cannot replace it (systemd.exec(5)).
-fn overridden_variables(
-    run: &Run<'_>,
-    host: &HostRun,
-    layout: &Layout,
-    reader: &mut Reader<'_>,
-) -> Vec<String> {
+fn overridden_variables(host: &HostRun, layout: &Layout, reader: &mut Reader<'_>) -> Vec<String> {
     let mut units = reader.files_in(&format!("{}.d", layout.unit_file), &[".conf"]);
     units.retain(|path| is_foreign(path));
     let units: Vec<String> = units.iter().filter_map(|path| reader.text(path)).collect();
     let later = units.iter().filter_map(|unit| assigned(unit, "EnvironmentFile"));
-    let variables = "service_environment | default(k3s_env) | default({}, true) | to_json";
+    let wanted = settings_of(host).environment();
     let mut found = Vec::new();
     for path in later.map(|path| path.trim_prefix('-')) {
         let [own, other] = [&layout.env_file, path].map(|it| reader.text(it).unwrap_or_default());
-        let wanted = eval_host_var(&run.context.engine, &host.fleet.vars, variables);
-        let wanted: Json = serde_json::from_str(&wanted.unwrap_or_default()).unwrap_or_default();
-        for (name, value) in wanted.as_object().into_iter().flatten() {
+        for (name, value) in &wanted {
             let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
             if assigned(&own, name) != Some(&value)
                 && assigned(&other, name).is_some_and(|it| it != value)

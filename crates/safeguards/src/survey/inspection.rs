@@ -16,7 +16,6 @@ use k3sup_rs_core::fs::fstab;
 use k3sup_rs_core::fs::local_mounts::DeclaredMount;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::yaml;
-use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::balancer::inspect_balancer;
 use super::components::{file_destinations, kubelet_sources};
@@ -27,12 +26,12 @@ use crate::Run;
 use crate::address::NodeLocation;
 use crate::cluster::ClusterState;
 use crate::firewall_rules::manages_firewall;
+use crate::node::settings_of;
 use crate::observe::ClusterRun as _;
 use crate::observe::fence_read;
 use crate::phases::repair::process::{
     process_age_s, process_read, restart_count, restart_count_read,
 };
-use k3sup_rs_runner::context::RunContext;
 use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The settings for the networks of pods and Services, with the defaults of both distributions.
@@ -106,13 +105,13 @@ pub(crate) async fn find_hand_mounts(run: &mut Run<'_>) -> BTreeMap<String, Vec<
 /// Returns, for each targeted node, the declared disk of its `directory` that is not mounted.
 pub(crate) async fn find_missing_disks(
     run: &mut Run<'_>,
-    directory: impl Fn(&Run<'_>, &HostRun, &Layout) -> Option<String>,
+    directory: impl Fn(&HostRun, &Layout) -> Option<String>,
 ) -> BTreeMap<String, DeclaredMount> {
     let inspect =
         |run: &Run<'_>, index: usize, location: &NodeLocation, reader: &mut Reader<'_>| {
             let host =
                 run.hosts.get(index).filter(|it| it.lab_root().is_empty() && !it.observe_only)?;
-            boot_disks::missing_above(&directory(run, host, &location.layout)?, reader)
+            boot_disks::missing_above(&directory(host, &location.layout)?, reader)
         };
     read_until_known(run, inspect).await
 }
@@ -123,8 +122,8 @@ pub(crate) fn store_directory(layout: &Layout) -> String {
 }
 
 /// Returns the directory in which the inventory tells a server to save its snapshots.
-pub(crate) fn snapshot_directory(run: &Run<'_>, host: &HostRun) -> Option<String> {
-    config_value(&run.context, host, "etcd-snapshot-dir").filter(|_| host.is_server())
+pub(crate) fn snapshot_directory(host: &HostRun) -> Option<String> {
+    settings_of(host).etcd_snapshot_dir().filter(|_| host.is_server())
 }
 
 /// Calls `inspect` with the index of each reachable host, and again after each round of its reads.
@@ -217,7 +216,7 @@ fn inspect_host(
         inspect_data(&run.cluster, host, location, reader, &mut inspection);
         inspect_files(run, host, location, reader, &mut inspection);
         if inspection.has_store {
-            inspect_snapshot_directory(run, host, &location.layout, reader, &mut inspection);
+            inspect_snapshot_directory(host, &location.layout, reader, &mut inspection);
         }
     }
     inspection
@@ -229,7 +228,7 @@ fn missing_interface(
     host: &HostRun,
     reader: &mut Reader<'_>,
 ) -> Option<(String, Vec<String>)> {
-    let setting = |key| config_value(&run.context, host, key);
+    let setting = |key| settings_of(host).config_text(key);
     let name = setting("flannel-iface")?;
     let is_unused = setting("vpn-auth").or_else(|| setting("vpn-auth-file")).is_some()
         || cluster_setting(run, "flannel-backend").is_some_and(|it| it == "none");
@@ -286,12 +285,7 @@ pub(crate) fn overlay_port(run: &Run<'_>) -> Option<u16> {
 fn cluster_setting(run: &Run<'_>, key: &str) -> Option<String> {
     let server = run.hosts.iter().find(|host| host.is_server())?;
     let installed = || server.facts()?.k3s.first()?.setting(key).map(str::to_owned);
-    config_value(&run.context, server, key).or_else(installed)
-}
-
-pub(crate) fn config_value(context: &RunContext<'_>, host: &HostRun, key: &str) -> Option<String> {
-    let value = format!("[(config | default({{}})).get('{key}', [])] | flatten | join(',')");
-    eval_host_var(&context.engine, &host.fleet.vars, &value)
+    settings_of(server).config_text(key).or_else(installed)
 }
 
 fn inspect_data(
@@ -336,7 +330,6 @@ fn inspect_data(
 
 /// Snapshots often have a disk of their own.
 fn inspect_snapshot_directory(
-    run: &Run<'_>,
     host: &HostRun,
     layout: &Layout,
     reader: &mut Reader<'_>,
@@ -344,7 +337,7 @@ fn inspect_snapshot_directory(
 ) {
     let key = "etcd-snapshot-dir";
     let installed = || host.facts()?.k3s.first()?.setting(key).map(str::to_owned);
-    let path = config_value(&run.context, host, key).or_else(installed);
+    let path = settings_of(host).config_text(key).or_else(installed);
     let path = path.unwrap_or_else(|| format!("{}/server/db/snapshots", layout.data_dir));
     if host.lab_root().is_empty() {
         inspection.missing_snapshot_mount =
@@ -373,7 +366,7 @@ fn inspect_files(
     let drop_ins = drop_ins::of_configuration(run, layout, reader);
     let unit_drop_ins = reader.files_in(&format!("{}.d", layout.unit_file), &[".conf"]);
     let all = drop_ins.iter().chain(&unit_drop_ins);
-    let written = file_destinations(&run.context, host);
+    let written = file_destinations(host);
     let is_foreign =
         |path: &&String| drop_ins::is_foreign(path) && !written.split(' ').any(|it| it == *path);
     inspection.foreign_drop_ins = all.filter(is_foreign).cloned().collect();
@@ -401,7 +394,7 @@ fn inspect_files(
         return;
     }
     faults.extend(configuration_fault(run, role, layout, &drop_ins, reader));
-    let registries = config_value(&run.context, host, "private-registry");
+    let registries = settings_of(host).config_text("private-registry");
     let registries = registries.unwrap_or_else(|| format!("{}/registries.yaml", layout.config_dir));
     if let Some(fault) = location.k3s.as_ref().and_then(|_| edit_fault(&registries, layout, reader))
     {
@@ -420,7 +413,7 @@ fn inspect_files(
     if location.k3s.is_some() && role == Role::Server {
         faults.extend(passwd_fault(layout, &unit_drop_ins, reader));
     }
-    let has_own_runtime = config_value(&run.context, host, "container-runtime-endpoint").is_some();
+    let has_own_runtime = settings_of(host).container_runtime_endpoint().is_some();
     if location.k3s.is_none() && inspection.has_kubelet && !has_own_runtime {
         faults.extend(["containerd", "runc"].into_iter().filter_map(|program| {
             let reason = reader.failure_of(&[program, "--version"])?;

@@ -4,12 +4,12 @@ use k3sup_rs_cluster::checks::FirewallInspection;
 use k3sup_rs_cluster::checks::requirements::{KubeletInspection, Prerequisite, accepts_cgroup_v1};
 use k3sup_rs_cluster::protocol::ReadResult;
 use k3sup_rs_cluster::rolling::skew::Version;
-use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_inventory::NodeSettings;
 
 use super::reader::Reader;
 use crate::address::NodeLocation;
 use crate::distribution::node_reads;
-use crate::node::satisfies;
+use crate::node::settings_of;
 use crate::phases::has_phase;
 use crate::{Phase, Run};
 use k3sup_rs_runner::hosts::host::HostRun;
@@ -32,10 +32,6 @@ if [ -e /etc/apk/repositories ] && ! grep -qs '^[^#]*/community' /etc/apk/reposi
 fi
 "#;
 
-/// The kubelet's settings as the inventory gives them.
-const KUBELET_SETTINGS: &str =
-    "[(config | default({}))['kubelet-arg'] | default([]), kubelet_config | default({})] | to_json";
-
 /// Inspects a built-in node for its installed release if that `is_kept`, or else for the
 /// inventory's.
 pub(super) fn inspect_kubelet(
@@ -47,7 +43,7 @@ pub(super) fn inspect_kubelet(
 ) -> KubeletInspection {
     let no_play = PlayVars::default();
     let vars = run.scope(&no_play).host(host);
-    let value = |expression: &str| eval_host_var(&run.context.engine, &vars, expression);
+    let settings = NodeSettings::of(&vars);
     let config = &location.layout.config_file;
     let drop_ins = format!("{}/agent/etc/kubelet.conf.d", location.layout.data_dir);
     let paths: [&str; 3] = [config, &format!("{config}.d"), &drop_ins];
@@ -57,14 +53,13 @@ pub(super) fn inspect_kubelet(
     if let Some(ReadResult::Path(Some(link))) = link {
         kubelet.installed = link.target.as_deref().and_then(Version::parse);
     }
-    let configured = value("kubernetes_version").as_deref().and_then(Version::parse);
+    let configured = settings.kubernetes_version().as_deref().and_then(Version::parse);
     kubelet.target = kubelet.installed.filter(|_| is_kept).or(configured);
     // An upgrade does not write the inventory's settings.
     if !has_phase(run, Phase::ResolveRelease) || has_phase(run, Phase::CheckBootstrap) {
-        kubelet.accepts_cgroup_v1 |=
-            value(KUBELET_SETTINGS).is_some_and(|settings| accepts_cgroup_v1(&settings));
+        kubelet.accepts_cgroup_v1 |= settings.accepts_cgroup_v1();
     }
-    if value("(config | default({})).get('container-runtime-endpoint')").is_some() {
+    if settings.container_runtime_endpoint().is_some() {
         kubelet.containerd = None;
         kubelet.missing.retain(|part| *part != Prerequisite::Containerd);
     }
@@ -93,11 +88,8 @@ pub(super) fn unmet_prerequisites(
     }
     let has_selinux = !facts.selinux.is_empty();
     let needs = Needs {
-        virtual_ip: host.is_server() && satisfies(&run.context, host, "api_vip is defined"),
-        policy: is_suse
-            && has_selinux
-            && location.k3s.is_some()
-            && satisfies(&run.context, host, "k3sup_setting('k3s_selinux') | bool"),
+        virtual_ip: host.is_server() && settings_of(host).api_vip().is_some(),
+        policy: is_suse && has_selinux && location.k3s.is_some() && settings_of(host).k3s_selinux(),
         has_selinux,
     };
     if !needs.virtual_ip && !needs.policy {

@@ -4,13 +4,11 @@
 use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery};
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::Value as Json;
 
 use super::{api, applies, keeps_changes};
 use crate::Run;
-
-const CONFIGURED: &str = "(config | default({}))['cluster-domain'] | default('cluster.local')";
+use crate::node::settings_of;
 
 async fn domain_of(run: &mut Run<'_>, node: &str) -> Option<String> {
     let query = ApiQuery::Get(format!("/api/v1/nodes/{node}/proxy/configz"));
@@ -25,9 +23,7 @@ pub(crate) async fn check_domain(run: &mut Run<'_>) -> Result<(), Failure> {
     let Some(server) = server.filter(|_| applies(run) && !keeps_changes(run)) else {
         return Ok(());
     };
-    let Some(wanted) = eval_host_var(&run.context.engine, &server.fleet.vars, CONFIGURED) else {
-        return Ok(());
-    };
+    let wanted = settings_of(server).cluster_domain().unwrap_or_else(|| "cluster.local".to_owned());
     let hosts = run.hosts.iter().filter(|host| !host.is_out && host.lab_root().is_empty());
     let nodes: Vec<_> = hosts.map(|host| run.cluster.node_name(host.name()).to_owned()).collect();
     let mut current = None;

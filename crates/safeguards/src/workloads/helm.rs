@@ -6,7 +6,7 @@ use std::process::Command;
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::release::{DownloadError, ReleaseDownloader};
-use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_inventory::NodeSettings;
 
 use super::programs::{given_program, go_architecture};
 
@@ -22,11 +22,9 @@ pub(super) async fn program(
     if given.is_some() {
         return Ok(given);
     }
-    let setting = |name: &str| {
-        eval_host_var(engine, vars, &format!("k3sup_setting('{name}')")).unwrap_or_default()
-    };
-    let version = format!("v{}", setting("helm_version").trim_start_matches('v'));
-    let site = setting("helm_artifact_url");
+    let settings = NodeSettings::of(vars);
+    let version = format!("v{}", settings.helm_version().trim_start_matches('v'));
+    let site = settings.helm_artifact_url();
     download(&site, &version, go_architecture(architecture), may_download).await.map_err(|error| {
         Failure::new(ExitCode::Error, format!("cannot get Helm {version} for `charts`: {error}"))
             .hint("without internet access, set `helm_binary`. Nothing was changed")

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use k3sup_rs_ansible::inventory::variables::validation_problem;
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_ansible::template::{Engine, Var, Vars, plain_text};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_inventory::NodeSettings;
 use serde_json::{Map, Value as Json, json};
 
 use crate::Run;
@@ -82,17 +82,21 @@ pub(super) fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
     let mut hosts = run.hosts_with_vars();
     hosts.retain(|(host, _)| matches!(host.role, Some(Role::Server | Role::Agent)));
     let is_used = hosts.iter().any(|(_, vars)| vars.get("sysctl").is_some());
-    let any_has = |settings: &[&str], part: &str| {
-        let has = |vars: &Vars| settings.iter().any(|it| words(engine, vars, it).contains(part));
-        is_used && hosts.iter().any(|(_, vars)| has(vars))
+    let any_has = |texts: fn(NodeSettings<'_>) -> Vec<String>, part: &str| {
+        let mut all = hosts.iter().flat_map(|(_, vars)| texts(NodeSettings::of(vars)));
+        is_used && all.any(|text| text.to_lowercase().contains(part))
     };
     let has_kubernetes = run.cluster.has_kubernetes();
     let mut check = KernelCheck {
         engine,
         has_kubernetes,
-        has_bridge: has_kubernetes && !any_has(&["cni", "config['flannel-backend']"], "none"),
-        has_ipv6_nodes: any_has(&["node_ip", "config['cluster-cidr']"], ":"),
-        has_ipv6_logins: any_has(&["ansible_host"], ":"),
+        has_bridge: has_kubernetes
+            && !any_has(
+                |node| node.cni().into_iter().chain(node.flannel_backend()).collect(),
+                "none",
+            ),
+        has_ipv6_nodes: any_has(|node| [node.node_ip(), node.cluster_cidr()].concat(), ":"),
+        has_ipv6_logins: any_has(|node| Vec::from_iter(node.ansible_host()), ":"),
         uplink: None,
         warnings: BTreeSet::new(),
     };
@@ -127,16 +131,6 @@ pub(super) fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns a setting, or its items, as text in lower case.
-fn words(engine: &Engine, vars: &Vars, setting: &str) -> String {
-    // Most hosts do not have the variable.
-    if setting.split(['[', '.']).next().is_none_or(|name| vars.get(name).is_none()) {
-        return String::new();
-    }
-    let expression = format!("[{setting} | default([])] | flatten | join(' ')");
-    eval_host_var(engine, vars, &expression).unwrap_or_default().to_lowercase()
-}
-
 fn has_parameter(value: &Json) -> bool {
     value.as_object().is_some_and(|map| map.keys().any(|key| key.contains(['.', '/'])))
 }
@@ -167,10 +161,11 @@ impl KernelCheck<'_> {
                 ));
             }
         }
-        let is_protected = self.has_kubernetes
-            && ["config['protect-kernel-defaults']", "kubelet_config.protectKernelDefaults"]
-                .iter()
-                .any(|it| ["true", "t", "1"].contains(&words(self.engine, vars, it).as_str()));
+        let node = NodeSettings::of(vars);
+        let is_on = |text: &str| ["true", "t", "1"].contains(&text.to_lowercase().as_str());
+        let field = node.kubelet_config().get("protectKernelDefaults").map_or_default(plain_text);
+        let is_protected =
+            self.has_kubernetes && (is_on(&node.protect_kernel_defaults()) || is_on(&field));
         for (key, value) in settings.get("sysctl").and_then(Json::as_object).into_iter().flatten() {
             self.check_parameter(vars, key, value, is_protected).map_err(|it| ("sysctl", it))?;
         }
@@ -238,7 +233,7 @@ impl KernelCheck<'_> {
                 .insert(format!("`sysctl`: the kubelet sets `{key}` to {required} at each start"));
         }
         if CONNTRACK_PARAMETERS.iter().any(|name| sets(key, name))
-            && !words(self.engine, vars, "config['kube-proxy-arg']").contains("conntrack-")
+            && !NodeSettings::of(vars).kube_proxy_arg().concat().contains("conntrack-")
         {
             self.warnings.insert(format!(
                 "`sysctl`: the node may replace `{key}` at each start; use the `conntrack-` flags in `config.kube-proxy-arg` instead"

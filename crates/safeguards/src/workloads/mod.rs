@@ -27,6 +27,7 @@ use serde_json::json;
 use self::manifests::read_manifests;
 use crate::Run;
 use crate::distribution::run_host;
+use crate::node::settings_of;
 use crate::observe::ClusterRun as _;
 use crate::phases::repair::node_service;
 
@@ -126,13 +127,8 @@ pub(crate) fn plan_rollout(run: &mut Run<'_>) {
     let agents = run.hosts.iter().filter(|host| host.fleet.role == Some(Role::Agent));
     let agents: Vec<_> = agents.filter(|host| !host.is_out && !host.observe_only).collect();
     let Some(first) = agents.first() else { return };
-    let configured = k3sup_rs_distribution::settings::eval_host_var(
-        &run.context.engine,
-        &first.fleet.vars,
-        "agent_batch",
-    );
     let default = run.cluster.has_kubernetes().then_some(1);
-    let Some(batch) = configured.and_then(|batch| batch.parse().ok()).or(default) else {
+    let Some(batch) = settings_of(first).agent_batch().or(default) else {
         return;
     };
     // A broken agent is repaired first, and runs by the time of its batch.

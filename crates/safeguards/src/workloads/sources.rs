@@ -9,7 +9,6 @@ use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::vault::is_encrypted;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::release::ReleaseDownloader;
-use k3sup_rs_distribution::settings::eval_host_var;
 
 /// Returns the path for `name`, which is relative to the inventory or else to the working directory.
 pub(super) fn find(
@@ -19,8 +18,8 @@ pub(super) fn find(
     name: &str,
 ) -> Result<PathBuf, String> {
     let path = expand_home(name);
-    let beside_inventory =
-        eval_host_var(engine, vars, "inventory_dir").map(|dir| Path::new(&dir).join(&path));
+    let directory = engine.render("{{ inventory_dir }}", vars).ok();
+    let beside_inventory = directory.map(|directory| Path::new(&directory.text).join(&path));
     let mut candidates = beside_inventory.into_iter().chain([path]);
     let problem = match candidates.find(|path| path.exists() || path.is_symlink()) {
         Some(path) if path.exists() => return Ok(path),

@@ -11,7 +11,7 @@ use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::release::{DownloadError, ReleaseDownloader};
-use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_volumes::{Config, Request, RestoreOptions, Settings, Volume};
 use serde_json::{Value as Json, json};
 
@@ -99,11 +99,8 @@ pub async fn restic(
     {
         return Ok(Some(given));
     }
-    let setting = |name| {
-        eval_host_var(engine, vars, &format!("k3sup_setting('volume_restic_{name}')"))
-            .unwrap_or_default()
-    };
-    let (site, version) = (setting("url"), setting("version"));
+    let settings = NodeSettings::of(vars);
+    let (site, version) = (settings.volume_restic_url(), settings.volume_restic_version());
     let architecture =
         if architecture.starts_with("armv") { "arm" } else { go_architecture(architecture) };
     download(&site, version.trim_start_matches('v'), architecture, may_download).await.map_err(
@@ -147,13 +144,12 @@ fn decompress(archive: &Path, destination: &Path) -> std::io::Result<()> {
 
 /// Refuses to give an agent the keys with which `servers` store snapshots, because those hold all Secrets.
 pub fn check_agent_keys<'a>(
-    engine: &Engine,
     config: &Config,
     servers: impl Iterator<Item = &'a Vars>,
 ) -> Result<(), Failure> {
-    let expressions = ["snapshot.s3.secret_key", "config['etcd-s3-secret-key']"];
-    let mut keys =
-        servers.flat_map(|vars| expressions.map(|it| eval_host_var(engine, vars, it))).flatten();
+    let secret_keys =
+        |settings: NodeSettings<'_>| [settings.s3_secret_key(), settings.etcd_s3_secret_key()];
+    let mut keys = servers.map(NodeSettings::of).flat_map(secret_keys).flatten();
     if keys.any(|key| config.environment.values().any(|it| it.0.expose() == key)) {
         return Err(refusal(
             "agents would get the keys of the snapshots' bucket; give the volumes keys of their own",
@@ -190,7 +186,7 @@ pub(super) async fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
         config.inventory_files = destinations(engine, vars, root);
         if host.role == Some(Role::Agent) {
             let servers = fleet.hosts.iter().filter(|it| it.role == Some(Role::Server));
-            check_agent_keys(engine, &config, servers.map(|it| &it.vars))?;
+            check_agent_keys(&config, servers.map(|it| &it.vars))?;
         }
         if let Some(path) =
             restic(engine, vars, &facts.architecture, !run.context.options.check).await?

@@ -9,7 +9,7 @@ use k3sup_rs_cluster::health::{Applications, Rollout, RolloutState, WorkloadStat
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiError};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_kube::manifests::rollout_entries;
 use k3sup_rs_kube::rollouts::{
     PACKAGED_DNS, failure_entry, parse_port_entry, port_entry, qualify, replacement_note,
@@ -20,6 +20,7 @@ use super::course::{Course, problem};
 use super::{advice, conclusion, count, describe_applications, dns, stale_addresses};
 use crate::Run;
 use crate::envelope::Envelope;
+use crate::node::settings_of;
 use crate::phases::repair::was_broken;
 use crate::transaction::{
     Comparison, POLL_INTERVAL, api, compare, ports, report_losses, report_unknown,
@@ -47,15 +48,13 @@ fn with_stranded(entries: impl IntoIterator<Item = String>) -> BTreeSet<String> 
     entries.into_iter().flat_map(|entry| [stranded_entry(&entry), Some(entry)]).flatten().collect()
 }
 
-pub(super) fn setting(run: &Run<'_>, expression: &str) -> Option<String> {
-    let server = run.hosts.iter().find(|host| host.is_server())?;
-    eval_host_var(&run.context.engine, &server.fleet.vars, expression)
+pub(super) fn server_settings<'r>(run: &'r Run<'_>) -> Option<NodeSettings<'r>> {
+    run.hosts.iter().find(|host| host.is_server()).map(settings_of)
 }
 
 impl Scope {
     fn of(run: &Run<'_>, envelope: &Envelope) -> Self {
-        let patterns =
-            setting(run, "manifests_no_wait | default([], true) | join(' ')").unwrap_or_default();
+        let patterns = server_settings(run).map_or_default(NodeSettings::manifests_no_wait);
         // The pods may be meant for the nodes that the run has left out.
         let is_missing = |name: &String| {
             !run.limit.contains(name) && !run.cluster.is_registered(run.cluster.node_name(name))
@@ -65,7 +64,11 @@ impl Scope {
         let entries = run.cluster.workloads.iter().flat_map(|it| rollout_entries(&it.objects));
         Self {
             entries: with_stranded(entries.chain([PACKAGED_DNS.to_owned()])),
-            exemptions: patterns.split_whitespace().flat_map(glob::Pattern::new).collect(),
+            exemptions: patterns
+                .iter()
+                .flat_map(|text| text.split_whitespace())
+                .flat_map(glob::Pattern::new)
+                .collect(),
             is_binding: !options.check
                 && !envelope.keeps_changes
                 && !options.skip_tags.iter().any(|tag| tag == "workloads")
@@ -302,7 +305,7 @@ async fn wait(
     scope: &Scope,
 ) -> Result<Result<(Applications, Vec<Rollout>), ApiError>, Failure> {
     run.context.emit(&Event::Task { name: "Wait for the rollouts".to_owned(), handler: false });
-    let seconds = setting(run, "k3sup_setting('manifests_timeout')").and_then(|it| it.parse().ok());
+    let seconds = server_settings(run).and_then(NodeSettings::manifests_timeout);
     let mut course = Course::new(Duration::from_secs(seconds.unwrap_or_default()));
     let mut waiter = Waiter::new("the applications", Duration::MAX, POLL_INTERVAL);
     loop {

@@ -2,11 +2,11 @@
 
 use k3sup_rs_cluster::health::{Applications, WorkloadState};
 use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_inventory::NodeSettings;
 
-use super::deployed::setting;
+use super::deployed::server_settings;
 use crate::Run;
 use crate::envelope::Envelope;
-use crate::survey::inspection::config_value;
 
 fn coredns(applications: &Applications) -> Option<&WorkloadState> {
     applications.workloads.iter().find(|it| it.name == "Deployment kube-system/coredns")
@@ -20,8 +20,7 @@ pub(super) fn is_due(run: &Run<'_>, envelope: &Envelope, applications: &Applicat
         state.observed.installed.is_empty() || state.history.has_only_failed(&envelope.id)
     };
     let is_left_to_the_user = || {
-        let server = run.hosts.iter().find(|host| host.is_server());
-        let config = |key: &str| config_value(&run.context, server?, key);
+        let config = |key: &str| server_settings(run)?.config_text(key);
         // Without kube-proxy, it cannot reach the API until the user has installed a replacement.
         config("disable").is_some_and(|it| it.split(',').any(|name| name.trim() == "coredns"))
             || config("disable-kube-proxy").is_some_and(|it| it.eq_ignore_ascii_case("true"))
@@ -38,7 +37,7 @@ pub(super) fn is_due(run: &Run<'_>, envelope: &Envelope, applications: &Applicat
 /// Lab hosts run no pods, and `pod_check: false` says that they need not start.
 pub(super) fn runs_pods(run: &Run<'_>) -> bool {
     run.hosts.iter().all(|host| host.lab_root().is_empty())
-        && setting(run, "1 if k3sup_setting('pod_check') | bool else 0").is_none_or(|it| it != "0")
+        && server_settings(run).is_none_or(NodeSettings::pod_check)
 }
 
 /// Says that the cluster's DNS has no ready pod, and why.

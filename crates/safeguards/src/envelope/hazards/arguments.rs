@@ -11,11 +11,11 @@ use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::duration;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::{Map, Value as Json, json};
 
 use super::super::forecast::{overrides_path, settings};
 use super::kubelet;
+use crate::node::settings_of;
 use crate::phases::repair::gets_release;
 use crate::survey::components::{KUBELET, file_destinations, inventory_settings};
 use crate::{NodeLocation, Run};
@@ -166,7 +166,7 @@ pub(super) async fn check(
                 node.name
             ));
         }
-        let files = file_destinations(&run.context, host);
+        let files = file_destinations(host);
         let defaults = kubelet::Defaults {
             is_k3s: run.fleet.distribution == Distribution::K3s,
             are_certain: !["kubelet.conf.d", "config.yaml.d"].iter().any(|it| files.contains(it))
@@ -322,12 +322,10 @@ async fn check_proxy_mode(run: &mut Run<'_>, nodes: &[&NodeChange]) -> Result<()
     let mut refusal = None;
     for node in nodes {
         let Some(host) = run.hosts.get_mut(node.index) else { continue };
-        let packages = "[node_packages | default([])] | flatten | join(' ')";
-        let packages =
-            eval_host_var(&run.context.engine, &host.fleet.vars, packages).unwrap_or_default();
+        let packages = settings_of(host).node_packages();
         let [_, after] = node.values(PROXY, PROXY_MODE);
         let mode = PROXY_MODES.iter().find(|it| after.as_deref() == Some(it.name));
-        let mode = mode.filter(|mode| !packages.split(' ').any(|it| it == mode.package));
+        let mode = mode.filter(|mode| !packages.iter().any(|name| name == mode.package));
         let (Some(mode), Some(location)) = (mode, run.cluster.locations.get(&node.name)) else {
             continue;
         };
