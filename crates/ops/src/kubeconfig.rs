@@ -139,33 +139,29 @@ async fn read(
 /// Returns the API URL for clients: the inventory's endpoint, else the servers' virtual IP, else
 /// the load balancer, else the server.
 pub(crate) fn api_url(inventory: &Inventory, host: &Host) -> String {
-    let engine = Engine::new();
-    let eval = |expression: &str| settings::eval_host_var(&engine, &host.vars, expression);
+    let node = host.settings();
     let balancers: Vec<&Host> = inventory.load_balancers().collect();
-    let balancer_address = eval("loadbalancer_address")
-        .or_else(|| settings::configured_vip(&engine, &host.vars))
+    let balancer_address = node
+        .loadbalancer_address()
+        .or_else(|| node.loadbalancer_vip_address())
         .or_else(|| match balancers.as_slice() {
             [only] => Some(connection_address(only)),
             _ => None,
         });
-    let server_port = || settings::server_port(&engine, &host.vars);
-    let api_port = || eval("api_port").and_then(|port| port.parse().ok());
-    let api_vip = settings::configured_api_vip(&engine, &host.vars);
-    let (name, port) = match (eval("api_endpoint"), api_vip, balancer_address) {
-        (Some(endpoint), ..) => (endpoint, api_port().unwrap_or_else(server_port)),
-        (None, Some(api_vip), _) => (api_vip.to_string(), server_port()),
+    let (name, port) = match (node.api_endpoint(), node.api_vip_address(), balancer_address) {
+        (Some(endpoint), ..) => (endpoint, node.api_port().unwrap_or_else(|| node.server_port())),
+        (None, Some(api_vip), _) => (api_vip.to_string(), node.server_port()),
         (None, None, Some(balancer_address)) => (balancer_address, SUPERVISOR_PORT),
-        (None, None, None) => (
-            eval("node_ip | first_address").unwrap_or_else(|| connection_address(host)),
-            server_port(),
-        ),
+        (None, None, None) => {
+            (node.first_node_ip().unwrap_or_else(|| connection_address(host)), node.server_port())
+        }
     };
     settings::server_url(&name, port)
 }
 
 /// Returns whether `url` names `host` itself.
 pub(crate) fn is_address_of(url: &str, host: &Host) -> bool {
-    let node_ip = settings::eval_host_var(&Engine::new(), &host.vars, "node_ip | first_address");
+    let node_ip = host.settings().first_node_ip();
     let mut addresses = node_ip.into_iter().chain([connection_address(host), host.name.clone()]);
     addresses.any(|address| url.starts_with(&format!("https://{}:", bracketed(&address))))
 }

@@ -1,14 +1,13 @@
 //! Upgrades the nodes of a cluster, one server at a time.
 
 use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_runner::reach::fleet;
 use k3sup_rs_safeguards::{Requirement, require_nodes};
 
@@ -81,11 +80,10 @@ async fn upgrade_nodes(
         skew::check_version_skew(distribution.datastore(&inventory), &nodes)
             .map_err(|finding| refused(&finding))?;
     }
-    let is_enabled = |name: &str| {
-        kubernetes::server_variable(&inventory, &format!("'on' if {name} | default(true) | bool"))
-            .is_some()
-    };
-    if let Some(version) = target.kubernetes.as_ref().filter(|_| is_enabled("upgrade_check_apis")) {
+    let settings = kubernetes::server_settings(&inventory);
+    let checks_apis = settings.is_some_and(NodeSettings::upgrade_check_apis);
+    let saves_snapshot = settings.is_some_and(NodeSettings::upgrade_snapshot);
+    if let Some(version) = target.kubernetes.as_ref().filter(|_| checks_apis) {
         kubernetes::removed_apis::check(&inventory, &connector, version).await?;
     }
     let playbook = PlaybookRun::of(OperationSpec::UPGRADE, PLAYBOOK);
@@ -96,7 +94,7 @@ async fn upgrade_nodes(
         operation.check_restarts()?;
     }
     // Nothing deletes these snapshots, so a run that cannot start or has nothing to do saves none.
-    let needs_snapshot = is_enabled("upgrade_snapshot") && has_work;
+    let needs_snapshot = saves_snapshot && has_work;
     if needs_snapshot
         && (distribution.datastore(&inventory) == SkewDatastore::Other || view.members.is_empty())
     {
@@ -130,12 +128,15 @@ pub(crate) fn expected_release(
     program: Option<String>,
     kubernetes: Option<String>,
 ) -> Expectation {
-    let sources = ["k3s_version", "k3s_channel", "k3s_binary", "k3s_bin_dir", "kubernetes_version"];
-    let engine = Engine::new();
     let release = |host: &Host| {
-        sources.map(|name| {
-            eval_host_var(&engine, &host.vars, &format!("{name} | default('') | string"))
-        })
+        let node = host.settings();
+        (
+            node.k3s_version(),
+            node.k3s_channel(),
+            node.k3s_binary(),
+            node.k3s_bin_dir(),
+            node.kubernetes_version(),
+        )
     };
     let first = inventory.servers().next().map(release);
     let others = inventory.hosts.iter().filter(|host| Some(release(host)) != first);

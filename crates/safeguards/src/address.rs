@@ -16,7 +16,7 @@ use k3sup_rs_cluster::virtual_ip::first_own_address;
 use k3sup_rs_core::address::authority;
 use k3sup_rs_core::limits::AGENT_HEALTH_PORT;
 use k3sup_rs_distribution::network::NodeNetwork;
-use k3sup_rs_distribution::settings::{configured_address, eval_host_var, server_url};
+use k3sup_rs_distribution::settings::{configured_address, server_url};
 use k3sup_rs_distribution::{KubernetesNode, NodeInputs};
 use k3sup_rs_inventory::NodeSettings;
 use serde_json::Value as Json;
@@ -114,22 +114,18 @@ impl NodeLocation {
     /// of its configuration file.
     pub fn addresses(
         &self,
-        engine: &Engine,
         host: &str,
         vars: &Vars,
         facts: &Facts,
         config: Option<&[u8]>,
         disk: Option<&DiskView>,
     ) -> NodeAddresses {
-        let setting = |key: &str| {
-            vars.get("config")?;
-            eval_host_var(engine, vars, &format!("config['{key}']"))
-        };
+        let settings = NodeSettings::of(vars);
         let file = &self.layout.config_file;
         let mut node = NodeAddresses::default();
         host.clone_into(&mut node.host);
         let name = self.k3s.as_ref().map_or(host, |k3s| &k3s.name);
-        node.node = setting("node-name").unwrap_or_else(|| name.to_owned());
+        node.node = settings.node_name().unwrap_or_else(|| name.to_owned());
         node.desired = first_address(&self.node_ip);
         node.is_inferred = self.is_inferred;
         node.on_host = facts.addresses.iter().filter_map(|it| it.parse().ok()).collect();
@@ -139,7 +135,7 @@ impl NodeLocation {
         node.installed = match adopted {
             Some(adopted) => {
                 let address = adopted.settings.get("node-ip").and_then(|list| list.first());
-                let address = address.filter(|_| setting("node-ip").is_none());
+                let address = address.filter(|_| settings.config_text("node-ip").is_none());
                 let installed = InstalledNode {
                     unmanaged_address: address.and_then(|it| first_address(it)),
                     ..InstalledNode::default()

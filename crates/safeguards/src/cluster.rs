@@ -16,10 +16,8 @@ use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_core::pki::token::{AGENT_USER, Token, TokenError};
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_distribution::settings::{
-    configured_address, configured_api_vip, configured_server_address, configured_vip,
-    eval_host_var, server_port, server_url,
-};
+use k3sup_rs_distribution::settings::{configured_address, configured_server_address, server_url};
+use k3sup_rs_inventory::NodeSettings;
 use serde_json::{Value as Json, json};
 
 use super::address::NodeLocation;
@@ -476,12 +474,12 @@ impl ClusterState {
     fn read_inventory_addresses(&mut self, engine: &Engine, hosts: &[FleetHost]) {
         self.balancers.clear();
         let mut servers = hosts.iter().filter(|host| host.role == Some(Role::Server));
-        self.api_vip =
-            servers.find_map(|it| Some(configured_api_vip(engine, &it.vars)?.to_string()));
+        self.api_vip = servers
+            .find_map(|server| Some(NodeSettings::of(&server.vars).api_vip_address()?.to_string()));
         for host in hosts {
             match host.role {
                 Some(Role::Server) => {
-                    let port = server_port(engine, &host.vars);
+                    let port = NodeSettings::of(&host.vars).server_port();
                     let address = configured_server_address(engine, &host.name, &host.vars);
                     self.inventory_addresses.insert(host.name.clone(), (address, port));
                 }
@@ -493,8 +491,10 @@ impl ClusterState {
             }
         }
         for host in hosts {
-            let entry = eval_host_var(engine, &host.vars, "loadbalancer_address")
-                .or_else(|| configured_vip(engine, &host.vars))
+            let settings = NodeSettings::of(&host.vars);
+            let entry = settings
+                .loadbalancer_address()
+                .or_else(|| settings.loadbalancer_vip_address())
                 .or_else(|| match self.balancers.as_slice() {
                     [(_, address)] => Some(address.clone()),
                     _ => None,

@@ -14,13 +14,13 @@ use std::sync::Arc;
 use futures::executor::block_on;
 use futures::future::BoxFuture;
 use k3sup_rs_ansible::inventory::{can_name_node, is_named_by_hostname};
-use k3sup_rs_ansible::template::{Engine, Reference, Syntax, Var, Vars};
+use k3sup_rs_ansible::template::{Reference, Syntax, Var, Vars};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult};
 use k3sup_rs_cluster::safety::describe;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::network::NodeNetwork;
-use k3sup_rs_distribution::settings::{eval_host_var, host_address};
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_ssh::{RemoteError, Session};
 
 use self::config_check::check_node_files;
@@ -158,9 +158,9 @@ fn preview_vars(run: &Run<'_>, host: &HostRun, more: BTreeMap<String, Var>) -> V
 /// supplies is that of `subject`.
 fn assume_facts(run: &mut Run<'_>, subject: &str, manager: &str) {
     for host in &mut run.hosts {
-        let mut facts = assumed_facts(&run.context.engine, &host.fleet, manager);
+        let mut facts = assumed_facts(&host.fleet, manager);
         if host.name() == subject
-            && let Some(hostname) = given_hostname(&run.context.engine, &host.fleet.vars)
+            && let Some(hostname) = given_hostname(&host.fleet.vars)
         {
             facts.hostname = hostname;
         }
@@ -186,7 +186,7 @@ fn omit_unknown_node_name(run: &mut Run<'_>, index: usize, is_user_data: bool) {
     let Some(host) = run.hosts.get(index) else { return };
     let (name, vars) = (host.name(), &host.fleet.vars);
     let is_known = !is_named_by_hostname(name, vars)
-        || given_hostname(&run.context.engine, vars).is_some()
+        || given_hostname(vars).is_some()
         || (is_user_data && can_name_node(name));
     if !is_known
         && let Some(node) = run.cluster.locations.get_mut(name).and_then(|it| it.k3s.as_mut())
@@ -199,10 +199,9 @@ fn omit_unknown_node_name(run: &mut Run<'_>, index: usize, is_user_data: bool) {
     }
 }
 
-fn given_hostname(engine: &Engine, vars: &Vars) -> Option<String> {
-    ["ansible_nodename", "ansible_hostname"]
-        .into_iter()
-        .find_map(|it| eval_host_var(engine, vars, it))
+fn given_hostname(vars: &Vars) -> Option<String> {
+    let settings = NodeSettings::of(vars);
+    settings.ansible_nodename().or_else(|| settings.ansible_hostname())
 }
 
 /// Names the servers and load balancers whose address in the cluster depends on their facts.
@@ -220,8 +219,8 @@ fn warn_about_unknown_addresses(run: &Run<'_>) {
     }
 }
 
-fn assumed_facts(engine: &Engine, host: &FleetHost, manager: &str) -> Facts {
-    let address = host_address(engine, &host.name, &host.vars);
+fn assumed_facts(host: &FleetHost, manager: &str) -> Facts {
+    let address = NodeSettings::of(&host.vars).host_address(&host.name);
     let address = Some(address).filter(|text| text.parse::<std::net::IpAddr>().is_ok());
     Facts {
         hostname: host.name.clone(),

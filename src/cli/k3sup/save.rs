@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings;
 use k3sup_rs_ops::kubeconfig;
@@ -37,7 +36,7 @@ impl KubeconfigSaveArgs {
     ) -> Result<(), Failure> {
         let port =
             inventory.servers().next().map_or(k3sup_rs_core::limits::SUPERVISOR_PORT, |server| {
-                settings::server_port(&Engine::new(), &server.vars)
+                server.settings().server_port()
             });
         let url = settings::server_url(login.address()?, port);
         let config = kubeconfig::fetch(inventory, connector, &self.context, Some(&url)).await?;

@@ -122,6 +122,7 @@ settings! {
     kube_proxy_arg: Vec<String> = "config.kube-proxy-arg",
     kubelet_arg: Vec<String> = "config.kubelet-arg",
     lb_server_port: Option<u16> = "config.lb-server-port",
+    log_file: Option<String> = "config.log",
     node_name: Option<String> = "config.node-name",
     protect_kernel_defaults: String = "config.protect-kernel-defaults",
     secrets_encryption: bool = "config.secrets-encryption",
@@ -151,6 +152,11 @@ impl<'a> NodeSettings<'a> {
         let is_own = |_: &u16| self.kubernetes_version().is_some() && self.api_endpoint().is_none();
         let port = self.https_listen_port().or_else(|| self.api_port().filter(is_own));
         port.unwrap_or(SUPERVISOR_PORT)
+    }
+
+    /// Returns `node_ip`, or the first of its two addresses on a dual-stack node.
+    pub fn first_node_ip(self) -> Option<String> {
+        Some(self.node_ip().first()?.split(',').next()?.trim().to_owned())
     }
 
     /// Returns the servers' virtual IP address.

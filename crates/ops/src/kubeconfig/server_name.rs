@@ -5,9 +5,8 @@
 //! (`pkg/cluster/address_controller.go`). Adding a name would restart every server.
 
 use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::protocol::Facts;
-use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_inventory::NodeSettings;
 use serde_json::Value as Json;
 
 /// A name that the certificate of every K3s server has (`pkg/cluster/https.go`).
@@ -16,11 +15,18 @@ const CERTIFIED_BY_K3S: &str = "kubernetes";
 /// The same for the built-in node, whose certificate lacks the names of the API's Service.
 const CERTIFIED_BY_BUILT_IN: &str = "localhost";
 
-/// The inventory's names for the certificate. The facts of an adopted server lack them.
-const INVENTORY_NAMES: &str = "[tls_san | default([]), api_endpoint | default([]), \
-    loadbalancer_address | default([]), api_vip | default([]), node_ip | default([]), \
-    (config | default({}))['tls-san'] | default([])] \
-    | flatten | join(',')";
+/// Returns the inventory's names for the certificate. The facts of an adopted server lack them.
+fn inventory_names(settings: NodeSettings<'_>) -> String {
+    let single = [
+        settings.api_endpoint(),
+        settings.loadbalancer_address(),
+        settings.api_vip(),
+        settings.config_text("tls-san"),
+    ];
+    [settings.tls_san(), settings.node_ip(), single.into_iter().flatten().collect()]
+        .concat()
+        .join(",")
+}
 
 /// Sets `tls-server-name` in `kubeconfig`, if the certificate of `host` may not match `url`.
 pub(super) fn set_if_needed(kubeconfig: &mut Json, url: &str, host: &Host, facts: &Facts) {
@@ -31,7 +37,7 @@ pub(super) fn set_if_needed(kubeconfig: &mut Json, url: &str, host: &Host, facts
         setting("tls-san"),
         setting("node-external-ip"),
         setting("node-ip").or_else(|| facts.default_address.clone()),
-        eval_host_var(&Engine::new(), &host.vars, INVENTORY_NAMES),
+        Some(inventory_names(host.settings())),
     ];
     let mut names = lists.iter().flatten().flat_map(|list| list.split(','));
     if let Ok(url) = reqwest::Url::parse(url)

@@ -7,6 +7,7 @@ use k3sup_rs_cluster::checks::workloads;
 use k3sup_rs_cluster::checks::workloads::check_applications;
 use k3sup_rs_cluster::protocol::{ConditionRequest, ConditionState};
 use k3sup_rs_core::problem::{Check, Problem};
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_kube::conditions::check_conditions;
 use k3sup_rs_kube::maintenance::lasting_budgets;
 use k3sup_rs_kube::outages::survey_with_data;
@@ -40,7 +41,7 @@ pub(crate) async fn examine(
             return findings;
         }
     };
-    if let Some(image) = super::server_variable(inventory, "doctor_image") {
+    if let Some(image) = super::server_settings(inventory).and_then(NodeSettings::doctor_image) {
         // A new pod turns IP forwarding on, which would hide that fault from the hosts' checks.
         let _ = after_host_checks.await;
         let ready = facts.nodes.iter().filter(|node| node.problem.is_none());

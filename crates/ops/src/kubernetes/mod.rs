@@ -15,7 +15,7 @@ use k3sup_rs_cluster::protocol::{
 };
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_kube::{Client, Transport};
 use k3sup_rs_runner::reach::InventoryConnector;
 use tokio::sync::Mutex;
@@ -31,12 +31,12 @@ pub fn is_enabled(inventory: &Inventory) -> bool {
 
 /// Returns the inventory's `kubernetes_version`, which is that of the built-in node.
 pub(crate) fn version(inventory: &Inventory) -> Option<String> {
-    server_variable(inventory, "kubernetes_version")
+    server_settings(inventory)?.kubernetes_version()
 }
 
-/// Evaluates `expression` for the first server.
-pub(crate) fn server_variable(inventory: &Inventory, expression: &str) -> Option<String> {
-    eval_host_var(&Engine::new(), &inventory.servers().next()?.vars, expression)
+/// Returns the settings of the first server.
+pub(crate) fn server_settings(inventory: &Inventory) -> Option<NodeSettings<'_>> {
+    inventory.servers().next().map(Host::settings)
 }
 
 /// Returns the servers that run an API server.

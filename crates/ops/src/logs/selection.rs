@@ -3,12 +3,10 @@
 use std::collections::BTreeSet;
 
 use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::logs::{SHARED_CODE, containerd_log, node_writer};
 use k3sup_rs_cluster::protocol::{Facts, LogQuery, LogSource, LogWriter};
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::LogsRequest;
 use crate::Context;
@@ -79,8 +77,7 @@ fn all_logs(inventory: &Inventory, host: &Host, facts: &Facts) -> Vec<LogQuery> 
     let layout = Layout::on_host(inventory.distribution, role, facts);
     let writer = node_writer(inventory.distribution);
     let containerd = containerd_log(&writer, &layout, 0);
-    let setting = "(k3s_config | default(config) | default({}))['log']";
-    let file = eval_host_var(&Engine::new(), &host.vars, setting).map(LogSource::File);
+    let file = host.settings().log_file().map(LogSource::File);
     // Without a journal, this file is the log of the service.
     let service_file = LogSource::File(format!("/var/log/{}.log", layout.service));
     let file = file.filter(|file| facts.service_manager != "openrc" || *file != service_file);

@@ -295,7 +295,7 @@ impl LeavingNode {
     /// Returns the node with the options of its drain, unless it is not drained.
     fn maintenance(&self) -> Maintenance {
         let host = self.inventory.host(&self.name).filter(|_| self.reachable);
-        let drain = host.and_then(|it| drain_options(&Engine::new(), &it.vars));
+        let drain = host.and_then(|host| drain_options(host.settings()));
         Maintenance { node: self.node.clone(), drain }
     }
 

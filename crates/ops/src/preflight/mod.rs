@@ -13,7 +13,6 @@ use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::OptionFuture;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::checks::{
     ClusterFacts, Finding, HostObservation, acknowledge, acknowledgement_problem, refuse_start,
 };
@@ -21,7 +20,6 @@ use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::{Check, Problem, Severity, Subject};
 use k3sup_rs_core::yaml::report;
-use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_runner::event::{Event, EventSink};
 use k3sup_rs_runner::history::RunStatus;
 use k3sup_rs_runner::reach::{InventoryConnector, fleet};
@@ -117,19 +115,16 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
 
 /// Applies `doctor_acknowledged`. A finding about the whole cluster uses the first server's list.
 fn acknowledge_warnings(context: &Context, inventory: &Inventory, findings: &mut [Problem]) {
-    let (engine, mut problems) = (Engine::new(), BTreeSet::new());
+    let mut problems = BTreeSet::new();
     for finding in findings {
         let host = finding
             .host()
             .and_then(|name| inventory.host(name))
             .or_else(|| inventory.servers().next());
-        let Some(host) = host.filter(|it| it.vars.get("doctor_acknowledged").is_some()) else {
+        let Some(host) = host else {
             continue;
         };
-        let list =
-            "[doctor_acknowledged | default([], true)] | flatten | map('string') | list | to_json";
-        let list = eval_host_var(&engine, &host.vars, list).unwrap_or_default();
-        let entries: Vec<String> = serde_json::from_str(&list).unwrap_or_default();
+        let entries = host.settings().doctor_acknowledged();
         problems.extend(entries.iter().filter_map(|entry| acknowledgement_problem(entry)));
         acknowledge(finding, entries.iter().map(String::as_str));
     }

@@ -6,7 +6,7 @@ use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::{Check, Problem};
-use k3sup_rs_distribution::settings::{configured_address, eval_host_var};
+use k3sup_rs_distribution::settings::configured_address;
 use k3sup_rs_volumes::{BackupChoice, Volume};
 
 use crate::journal::now_unix_s;
@@ -100,9 +100,8 @@ impl Prediction {
     ) -> Result<SnapshotView, String> {
         const NONE: &str = "no snapshot is in S3, so only a bundle that you keep elsewhere could be restored, with its key";
         let Some(bucket) = bucket.filter(|it| it.failure.is_none()) else {
-            let secret = inventory.servers().find_map(|it| {
-                eval_host_var(&Engine::new(), &it.vars, "snapshot.s3.config_secret")
-            });
+            let secret =
+                inventory.servers().find_map(|server| server.settings().s3_config_secret());
             return Err(match secret {
                 Some(name) => format!(
                     "a restore would need the settings of S3, which only the cluster's Secret {name} has"

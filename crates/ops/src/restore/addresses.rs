@@ -1,6 +1,5 @@
 //! The servers of a restore whose addresses have changed.
 
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::addresses::{
     AddressPlan, ClusterAddresses, NodeAddresses, ObstacleKind, refuse,
 };
@@ -46,14 +45,7 @@ impl RestoreServer {
         let disk =
             if self.has_damaged_identity { None } else { self.client.disk(&self.location).await? };
         let (config, disk) = (config.as_deref(), disk.as_ref());
-        let mut node = self.location.addresses(
-            &Engine::new(),
-            &self.name,
-            &host.vars,
-            &self.facts,
-            config,
-            disk,
-        );
+        let mut node = self.location.addresses(&self.name, &host.vars, &self.facts, config, disk);
         node.ready = self.view.as_ref().map(|view| view.ready);
         if self.location.k3s.is_some() {
             node.on_disk = self.client.k3s_peer_address(self.data_path("server/db/etcd")).await?;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_safeguards::volumes::{restores_files, skipped_claims};
@@ -34,9 +33,7 @@ fn choice(snapshot: &SelectedSnapshot) -> BackupChoice {
 /// Lists the repositories of all nodes that take part: one without a volume in the snapshot may have a newer one.
 async fn list(job: &RestoreJob<'_>, snapshot: &SelectedSnapshot) -> Vec<Repository> {
     let mut hosts = snapshot.volumes.on_all_hosts(&job.inventory);
-    hosts.retain(|it| {
-        !job.is_left_out(&it.host.name) && restores_files(&Engine::new(), &it.host.vars)
-    });
+    hosts.retain(|it| !job.is_left_out(&it.host.name) && restores_files(&it.host.vars));
     let former = snapshot.volumes.nodes_without_hosts(&job.inventory);
     // Another host lists those, with its own settings.
     if let Some(&HostVolumes { host, .. }) = hosts.first() {
@@ -205,7 +202,7 @@ pub(super) async fn restore(
 /// A repository that is wrong for one node looks the same as a volume that is newer than all backups.
 fn refuse_lacking(files: &FileRestore<'_>, claims: &[String]) -> Failure {
     let message = format!("there are neither files nor a complete backup of {}", claims.join(", "));
-    let skipped = files.hosts.iter().flat_map(|it| skipped_claims(&Engine::new(), &it.host.vars));
+    let skipped = files.hosts.iter().flat_map(|it| skipped_claims(&it.host.vars));
     let all: BTreeSet<String> = skipped.chain(claims.iter().cloned()).collect();
     let except = format!("-e volume_restore_except={}", Vec::from_iter(all).join(","));
     let check = Remedy::manual("check the disks and `volume_backup.repository` of their nodes");

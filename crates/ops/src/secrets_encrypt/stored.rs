@@ -5,6 +5,7 @@ use k3sup_rs_cluster::checks::{check_secrets, plain_secrets};
 use k3sup_rs_cluster::protocol::{ApiAction, StoredSecrets};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::operation::Operation;
@@ -36,10 +37,8 @@ pub(crate) async fn inspect(
 
 /// Returns whether the inventory describes a cluster that encrypts its Secrets.
 fn is_configured(inventory: &Inventory) -> bool {
-    let setting =
-        "1 if (config | default({}))['secrets-encryption'] | default(false) | bool else ''";
     distribution::describe(inventory.distribution).always_encrypts_secrets
-        || kubernetes::server_variable(inventory, setting).is_some()
+        || kubernetes::server_settings(inventory).is_some_and(NodeSettings::secrets_encryption)
 }
 
 /// Returns the finding of `doctor`.

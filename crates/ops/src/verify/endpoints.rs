@@ -4,9 +4,7 @@
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_distribution::settings::{
-    configured_address, configured_vip, eval_host_var, server_url,
-};
+use k3sup_rs_distribution::settings::{configured_address, server_url};
 
 use crate::kubernetes;
 
@@ -59,16 +57,17 @@ impl Endpoints {
 /// Returns the URLs of the load balancers that forward `port`.
 fn balancers(inventory: &Inventory, port: u16) -> Vec<String> {
     let engine = Engine::new();
-    let forwards_port_expression =
-        format!("{port} in (loadbalancer_ports | default([{port}])) and 'yes'");
     let forwards_port = |host: &&Host| {
         host.role() == Some(Role::LoadBalancer)
-            && eval_host_var(&engine, &host.vars, &forwards_port_expression).is_some()
+            && (host.vars.get("loadbalancer_ports").is_none()
+                || host.settings().loadbalancer_ports().contains(&port))
     };
     let mut urls: Vec<String> = Vec::new();
     for host in inventory.hosts.iter().filter(forwards_port) {
         // Load balancers that share a virtual IP address count as one endpoint.
-        let address = configured_vip(&engine, &host.vars)
+        let address = host
+            .settings()
+            .loadbalancer_vip_address()
             .unwrap_or_else(|| configured_address(&engine, &host.name, &host.vars));
         let url = server_url(&address, port);
         if !urls.contains(&url) {

@@ -3,9 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::drill::{self, DrillClientLog, InjectedFailure};
-use k3sup_rs_distribution::settings::{configured_api_vip, server_port};
 use serde::Serialize;
 use tokio::net::TcpStream;
 use tokio::task::{JoinHandle, JoinSet};
@@ -35,10 +33,9 @@ pub(super) struct VirtualIpProbe {
 impl VirtualIpProbe {
     /// Starts the client, if the cluster has a virtual IP that the control node can reach.
     pub(super) async fn start(drill: &Drill<'_>, state: DrillState) -> Option<Self> {
-        let engine = Engine::new();
         let address = drill.inventory.servers().find_map(|host| {
-            let address = configured_api_vip(&engine, &host.vars)?;
-            Some(SocketAddr::new(address, server_port(&engine, &host.vars)))
+            let address = host.settings().api_vip_address()?;
+            Some(SocketAddr::new(address, host.settings().server_port()))
         })?;
         if connect(address, state.clone()).await.is_none() {
             drill.context.warning(&format!(

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_distribution::settings::{configured_address, eval_host_var};
+use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_safeguards::volumes::writes_file;
 use k3sup_rs_volumes::{Server, Storage};
 use serde_json::Value as Json;
@@ -31,7 +32,7 @@ impl OwnAddresses {
         }
         for Host { name, vars, .. } in placement::hosts(inventory) {
             all.add(&configured_address(&engine, name, vars), &format!("the node {name}"));
-            all.add(&eval_host_var(&engine, vars, "api_vip").unwrap_or_default(), "a server");
+            all.add(&NodeSettings::of(vars).api_vip().unwrap_or_default(), "a server");
         }
         all
     }

@@ -3,12 +3,10 @@
 use std::path::Path;
 
 use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::risk::{Harm, Risk};
-use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_safeguards::volumes::restores_files;
 use k3sup_rs_volumes::{
     Backup, BackupChoice, Comparison, NodeState, Request, Restoration, RestoreResult, Volume,
@@ -127,9 +125,7 @@ pub(crate) async fn save_for_successor(
     name: &str,
     node: &str,
 ) -> Result<(), Failure> {
-    let host = inventory
-        .host(name)
-        .filter(|it| !context.options.check && restores_files(&Engine::new(), &it.vars));
+    let host = inventory.host(name).filter(|it| !context.options.check && restores_files(&it.vars));
     let Some(host) = host else { return Ok(()) };
     context.progress(&format!("Backing up the volumes of {name}"))?;
     let connector = context.connector(inventory)?;
@@ -218,8 +214,7 @@ fn describe_effect(
 }
 
 fn is_in_data_directory(inventory: &Inventory, host: Option<&Host>, path: &Path) -> bool {
-    let engine = Engine::new();
-    let configured = host.and_then(|it| eval_host_var(&engine, &it.vars, "config['data-dir']"));
+    let configured = host.and_then(|host| host.settings().data_dir());
     // An adopted K3s may have a data directory that the inventory does not name.
     path.starts_with(
         configured

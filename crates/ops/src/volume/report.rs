@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
@@ -176,7 +175,7 @@ impl<'a> Survey<'a> {
 
     /// Leaves out what would be lost together with the nodes, which have the addresses `own`.
     pub(crate) fn after_loss(&self, own: &OwnAddresses) -> AfterLoss {
-        let (mut result, engine) = (AfterLoss::default(), Engine::new());
+        let mut result = AfterLoss::default();
         for (HostVolumes { host, node, .. }, facts) in self.hosts.iter().zip(&self.facts) {
             let Ok(settings) = settings(host) else { continue };
             let exposure =
@@ -186,12 +185,10 @@ impl<'a> Survey<'a> {
                 _ if facts.state.as_ref().is_some_and(|it| it.is_damaged) => {
                     Err(NodeState::DAMAGE.to_owned())
                 }
-                _ if !restores_files(&engine, &host.vars) => {
-                    Err("`volume_restore` is off".to_owned())
-                }
+                _ if !restores_files(&host.vars) => Err("`volume_restore` is off".to_owned()),
                 (None, listed) => listed.clone().ok_or_else(|| "it was not listed".to_owned()),
             };
-            let skipped = skipped_claims(&engine, &host.vars);
+            let skipped = skipped_claims(&host.vars);
             let backups = backups
                 .map(|all| all.into_iter().filter(|it| !skipped.contains(&it.claim)).collect());
             result.repositories.push(Repository { node: node.clone(), has_host: true, backups });

@@ -2,7 +2,6 @@
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_safeguards::volumes::{restores_files, skipped_claims, unknown_skipped_claims};
@@ -93,8 +92,7 @@ pub(crate) fn is_restored(restoration: &Restoration) -> bool {
 
 /// Returns whether the restore of a snapshot includes files.
 pub(crate) fn includes_files(inventory: &Inventory) -> bool {
-    super::is_enabled(inventory)
-        && placement::hosts(inventory).any(|it| restores_files(&Engine::new(), &it.vars))
+    super::is_enabled(inventory) && placement::hosts(inventory).any(|it| restores_files(&it.vars))
 }
 
 /// Refuses the names in `volume_restore_except` that `placement` does not have.
@@ -103,7 +101,7 @@ pub(crate) fn refuse_unknown_claims(
     placement: &Placement,
 ) -> Result<(), Failure> {
     let hosts = placement::hosts(inventory).map(|it| &it.vars);
-    let unknown = unknown_skipped_claims(&Engine::new(), hosts, &placement.volumes);
+    let unknown = unknown_skipped_claims(hosts, &placement.volumes);
     if unknown.is_empty() {
         return Ok(());
     }
@@ -142,7 +140,7 @@ impl<'a> FileRestore<'a> {
         choice: BackupChoice,
     ) -> Self {
         let mut hosts = placement.by_host(inventory);
-        hosts.retain(|it| restores_files(&Engine::new(), &it.host.vars));
+        hosts.retain(|it| restores_files(&it.host.vars));
         Self { hosts, ..Self::new(context, inventory, choice) }
     }
 
@@ -176,7 +174,7 @@ impl<'a> FileRestore<'a> {
         options.check = check;
         // `volume restore` names its claim.
         if !matches!(options.choice, BackupChoice::NewestByName | BackupChoice::Id(_)) {
-            options.skipped.extend(skipped_claims(&Engine::new(), &host.host.vars));
+            options.skipped.extend(skipped_claims(&host.host.vars));
         }
         let request = Request::Restore(host.volumes.clone(), options);
         if check {

@@ -10,7 +10,6 @@ mod requests;
 use futures::future::LocalBoxFuture;
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::protocol::Read;
-use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_ssh::RemoteError;
 
@@ -49,12 +48,6 @@ pub(crate) fn node_service(host: &HostRun) -> String {
         Some(facts) => Layout::on_host(host.distribution, role, facts).service,
         None => Layout::new(host.distribution, role, None).service,
     }
-}
-
-/// Returns whether the expression `condition` is true for the host's inventory variables.
-pub(crate) fn satisfies(context: &RunContext<'_>, host: &HostRun, condition: &str) -> bool {
-    let expression = format!("1 if ({condition}) else 0");
-    eval_host_var(&context.engine, &host.fleet.vars, &expression).is_some_and(|value| value == "1")
 }
 
 pub(crate) struct NodeHooks<'a> {

@@ -6,10 +6,10 @@ use k3sup_rs_cluster::addresses::{
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::address::authority;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::{Phase, has_phase};
 use crate::Run;
+use crate::node::settings_of;
 use crate::observe::ClusterRun as _;
 use k3sup_rs_runner::hosts::host::HostRun;
 
@@ -65,9 +65,8 @@ pub(crate) fn addresses_of(run: &Run<'_>, host: &HostRun) -> Option<NodeAddresse
         Some(ReadResult::Disk(disk)) => disk.as_ref(),
         _ => None,
     };
-    let (engine, vars) = (&run.context.engine, &host.fleet.vars);
-    let mut node =
-        location.addresses(engine, host.name(), vars, host.facts()?, config.as_deref(), disk);
+    let vars = &host.fleet.vars;
+    let mut node = location.addresses(host.name(), vars, host.facts()?, config.as_deref(), disk);
     node.ready = run.cluster.view(host).map(|view| view.ready);
     let answer = peer_url_read(run, host).and_then(|read| state.peek(&read));
     if let Some(ReadResult::PeerUrl(Some(url))) = answer {
@@ -88,8 +87,7 @@ async fn observe_through_loopback(run: &mut Run<'_>) {
             continue;
         };
         let is_lab = host.facts().is_some_and(|facts| facts.lab_root.is_some());
-        let bind = "(config | default({}))['bind-address']";
-        let bind = eval_host_var(&run.context.engine, &host.fleet.vars, bind);
+        let bind = settings_of(host).bind_address();
         if is_lab || bind.is_some_and(|it| it != "0.0.0.0" && it != "::") {
             // No address reaches this server both before and after its restart.
             change.is_lost = true;

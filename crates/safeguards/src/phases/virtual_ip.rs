@@ -14,7 +14,8 @@ use k3sup_rs_cluster::virtual_ip::{
 };
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
-use k3sup_rs_distribution::settings::{configured_address, eval_host_var, server_port};
+use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_inventory::NodeSettings;
 use serde_json::json;
 
 use crate::Run;
@@ -199,22 +200,26 @@ fn virtual_ip<'r>(run: &'r Run<'_>) -> Option<VirtualIp<'r>> {
 
 fn virtual_ip_host<'s>(run: &'s Run<'_>, entry: &'s FleetHost) -> VirtualIpHost<'s> {
     let (engine, name, vars) = (&run.context.engine, entry.name.as_str(), &entry.vars);
-    let variable = |expression: &str| eval_host_var(engine, vars, expression);
+    let settings = NodeSettings::of(vars);
     let node_ip = run.cluster.locations.get(name).map(|location| location.node_ip.clone());
     let node_ip = node_ip.unwrap_or_else(|| configured_address(engine, name, vars));
     let mut host = VirtualIpHost {
         name,
-        setting: variable("api_vip"),
-        router_id: variable("api_vip_router_id").and_then(|id| id.parse().ok()),
+        setting: settings.api_vip(),
+        router_id: settings.api_vip_router_id(),
         address: parse_address(&node_ip),
         ..VirtualIpHost::default()
     };
-    for key in ["ansible_host", "loadbalancer_vip"] {
-        host.reserved.extend(variable(key).and_then(|it| Some((key, parse_address(&it)?))));
+    for (key, text) in [
+        ("ansible_host", settings.ansible_host()),
+        ("loadbalancer_vip", settings.loadbalancer_vip()),
+    ] {
+        host.reserved.extend(text.and_then(|text| Some((key, parse_address(&text)?))));
     }
     host.reserved.extend(host.address.map(|address| ("node_ip", address)));
-    host.port = server_port(engine, vars);
-    host.bind_address = variable("(config | default({}))['bind-address']")
+    host.port = settings.server_port();
+    host.bind_address = settings
+        .bind_address()
         .filter(|text| text.parse().is_ok_and(|it: IpAddr| !it.is_unspecified()));
     host.is_ready = run.cluster.is_ready(name)
         && (run.cluster.has_working_api() || !run.cluster.has_kubernetes());

@@ -25,12 +25,12 @@ use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_core::pki::token::Token;
 use k3sup_rs_core::problem::Problem;
-use k3sup_rs_distribution::settings::eval_host_var;
 
 use self::network::survey_network;
 use super::Run;
 use crate::cluster::ClusterState;
 use crate::distribution::Provisioning;
+use crate::node::settings_of;
 use crate::observe::ClusterRun as _;
 use k3sup_rs_runner::hosts::host::HostRun;
 use k3sup_rs_runner::hosts::initial_reads::mark_host_lost;
@@ -177,7 +177,7 @@ fn host_observation(
         Some(ReadResult::Disk(disk)) => disk.clone(),
         _ => None,
     };
-    let version = eval_host_var(&run.context.engine, &host.fleet.vars, "kubernetes_version");
+    let version = settings_of(host).kubernetes_version();
     observation.k3s_version = version.as_deref().and_then(Version::parse);
     reads::fill_observation(&mut observation, location, host, &results.host_state);
     if let Some(MeasureResult::Certificates(certificates)) =

@@ -15,12 +15,13 @@ use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Check;
 use k3sup_rs_core::problem::Problem;
-use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_inventory::NodeSettings;
 use serde_json::json;
 
 use super::node::{Kind, Node};
 use super::{api, applies, drains};
 use crate::Run;
+use crate::node::settings_of;
 use k3sup_rs_runner::waiter::Waiter;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -55,12 +56,9 @@ impl ConditionSettings {
             settings.listed = serde_json::from_value(list.value)
                 .map_err(|_| invalid("see docs/guide/storage.md".to_owned()))?;
         }
-        if vars.get("maintenance_ignore").is_some() {
-            let expression = "[maintenance_ignore | default([], true)] | flatten | join(',')";
-            let text = eval_host_var(engine, vars, expression).unwrap_or_default();
-            let names = text.split([',', ' ']).filter(|it| !it.is_empty());
-            settings.ignored = names.map(str::to_owned).collect();
-        }
+        let ignored = NodeSettings::of(vars).maintenance_ignore().join(",");
+        let names = ignored.split([',', ' ']).filter(|name| !name.is_empty());
+        settings.ignored = names.map(str::to_owned).collect();
         Ok(settings)
     }
 
@@ -154,11 +152,8 @@ fn settings(run: &Run<'_>, index: usize) -> Result<ConditionSettings, Failure> {
 }
 
 fn timeout(run: &Run<'_>, index: usize) -> Duration {
-    let expression = "k3sup_setting('maintenance_timeout')";
-    let host = run.hosts.get(index);
-    let seconds =
-        host.and_then(|it| eval_host_var(&run.context.engine, &it.fleet.vars, expression));
-    Duration::from_secs(seconds.and_then(|it| it.parse().ok()).unwrap_or_default())
+    let seconds = run.hosts.get(index).and_then(|host| settings_of(host).maintenance_timeout());
+    Duration::from_secs(seconds.unwrap_or_default())
 }
 
 fn warn_once(run: &mut Run<'_>, message: String) {

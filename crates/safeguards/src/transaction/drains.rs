@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use k3sup_rs_ansible::modules::drain_timeout_ms;
-use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiQuery, Change, DrainObstacles, DrainOptions, Maintenance,
 };
@@ -14,21 +13,19 @@ use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::problem::Waiver;
-use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_inventory::NodeSettings;
 
 use super::api;
 use super::host_paths::files_left_behind;
 use crate::Run;
 use crate::envelope::OperationSpec;
-use crate::node::satisfies;
+use crate::node::settings_of;
 use k3sup_rs_runner::execution::job::{ItemOutcome, ItemStage, Job};
 use k3sup_rs_runner::hosts::host::HostRun;
 
 /// A `before` hook may remove an obstacle, for example by scaling an application up.
-const HAS_HOOK: &str = "hooks is defined and hooks is mapping and hooks.before is defined";
-
 fn has_hook(run: &Run<'_>, index: usize) -> bool {
-    run.hosts.get(index).is_some_and(|host| satisfies(&run.context, host, HAS_HOOK))
+    run.hosts.get(index).is_some_and(|host| settings_of(host).hook_before().is_some())
 }
 
 fn is_part_of(run: &Run<'_>, spec: &OperationSpec) -> bool {
@@ -47,24 +44,23 @@ pub(super) fn index_of(run: &Run<'_>, node: &str) -> Option<usize> {
     run.hosts.iter().position(|it| run.cluster.node_name(it.name()) == node)
 }
 
-/// Returns the options for the drain of a host with `vars`, unless they turn that off.
-pub fn drain_options(engine: &Engine, vars: &Vars) -> Option<DrainOptions> {
-    let setting = |expression| eval_host_var(engine, vars, expression);
-    let holds = |condition| engine.condition(condition, vars) == Ok(true);
-    holds("k3sup_setting('drain') | bool").then(|| DrainOptions {
-        timeout_ms: setting("k3sup_setting('drain_timeout')")
-            .and_then(|it| drain_timeout_ms(&it))
+/// Returns the options for the drain of a host with `settings`, unless they turn that off.
+pub fn drain_options(settings: NodeSettings<'_>) -> Option<DrainOptions> {
+    settings.drain().then(|| DrainOptions {
+        timeout_ms: settings
+            .drain_timeout()
+            .and_then(|text| drain_timeout_ms(&text))
             .unwrap_or_default(),
-        selector: setting("drain_selector").unwrap_or_default(),
-        force: holds("drain_force | default(false) | bool"),
-        grace_period: setting("drain_grace_period").and_then(|it| it.parse().ok()),
+        selector: settings.drain_selector().unwrap_or_default(),
+        force: settings.drain_force(),
+        grace_period: settings.drain_grace_period(),
         ..DrainOptions::default()
     })
 }
 
 /// Returns the Node of `host`, with the options of its drain.
 pub(crate) fn maintenance(run: &Run<'_>, host: &HostRun) -> Maintenance {
-    let drain = drain_options(&run.context.engine, &host.fleet.vars);
+    let drain = drain_options(settings_of(host));
     Maintenance { node: run.cluster.node_name(host.name()).to_owned(), drain }
 }
 

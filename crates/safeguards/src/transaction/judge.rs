@@ -9,7 +9,6 @@ use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiError, Change, FileCon
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Severity;
-use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::planner::{self, Harm, Lapses, Policy, RECOVERY_TIME, Step, Verification};
 use super::ports::{self, Ports};
@@ -17,6 +16,7 @@ use super::record::{self, Record};
 use super::{Transaction, api, keeps_changes, tokens};
 use crate::Run;
 use crate::health::observe_health;
+use crate::node::settings_of;
 use crate::phases::repair::previous_files::put_private;
 use k3sup_rs_runner::event::Event;
 use k3sup_rs_runner::hosts::host::HostRun;
@@ -36,9 +36,6 @@ const PROBING_TIME: Duration = Duration::from_secs(3);
 
 /// The time in which the workloads must become readable before a node is changed.
 pub(super) const BASELINE_TIMEOUT: Duration = Duration::from_secs(20);
-
-const HAS_AFTER_HOOK: &str =
-    "1 if hooks is defined and hooks is mapping and hooks.after is defined else 0";
 
 /// The proof that nodes work as before, or that the user accepts their harm. A commit needs it.
 #[derive(Debug, Default)]
@@ -118,13 +115,10 @@ impl Subject {
     }
 }
 
-fn setting(run: &Run<'_>, index: usize, expression: &str) -> Option<u64> {
-    eval_host_var(&run.context.engine, &run.hosts.get(index)?.fleet.vars, expression)?.parse().ok()
-}
-
 /// Returns the time that workloads get to become ready, which is zero if they are not awaited.
 pub(crate) fn workload_timeout(run: &Run<'_>, index: usize) -> Duration {
-    setting(run, index, "drain_ready_timeout").map_or(RECOVERY_TIME, Duration::from_secs)
+    let seconds = run.hosts.get(index).and_then(|host| settings_of(host).drain_ready_timeout());
+    seconds.map_or(RECOVERY_TIME, Duration::from_secs)
 }
 
 fn policy(run: &Run<'_>, index: usize, subject: Subject) -> Policy {
@@ -183,8 +177,7 @@ async fn observe_baseline(run: &mut Run<'_>, host: &str) -> Result<ClusterHealth
 
 pub(super) fn probes_pods(run: &Run<'_>, index: usize) -> bool {
     let host = run.hosts.get(index).filter(|host| host.lab_root().is_empty());
-    host.is_some_and(|host| run.cluster.has_kubelet(host.name()))
-        && setting(run, index, "1 if k3sup_setting('pod_check') | bool else 0") != Some(0)
+    host.is_some_and(|host| run.cluster.has_kubelet(host.name()) && settings_of(host).pod_check())
 }
 
 async fn probe(run: &mut Run<'_>, node: &str, timeout: Duration) -> PodProbe {
@@ -408,7 +401,8 @@ pub(super) async fn await_workloads(
     index: usize,
 ) -> Result<Result<(), Rejection>, Failure> {
     let policy = policy(run, index, Subject::Settings);
-    let has_hook = setting(run, index, HAS_AFTER_HOOK) == Some(1);
+    let has_hook =
+        run.hosts.get(index).is_some_and(|host| settings_of(host).hook_after().is_some());
     let is_awaited = !keeps_changes(run) && !policy.workload_timeout.is_zero() && has_hook;
     let open = run.policy.transactions.open.get(&index).filter(|_| is_awaited);
     let Some(record) = open.map(|it| it.record.clone()) else { return Ok(Ok(())) };

@@ -24,19 +24,17 @@ pub use crate::workloads::files::{destinations, files_for_restic, writes_file};
 use k3sup_rs_runner::waiter::Waiter;
 
 /// Returns the claims in a host's `volume_restore_except`.
-pub fn skipped_claims(engine: &Engine, vars: &Vars) -> Vec<String> {
-    let claims = eval_host_var(engine, vars, "volume_restore_except").unwrap_or_default();
+pub fn skipped_claims(vars: &Vars) -> Vec<String> {
+    let claims = NodeSettings::of(vars).volume_restore_except();
     claims.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect()
 }
 
 /// Returns a warning for each name in the `volume_restore_except` of `hosts` that none of `volumes` has.
 pub fn unknown_skipped_claims<'a>(
-    engine: &Engine,
     hosts: impl Iterator<Item = &'a Vars>,
     volumes: &[Volume],
 ) -> Vec<String> {
-    let names: std::collections::BTreeSet<_> =
-        hosts.flat_map(|vars| skipped_claims(engine, vars)).collect();
+    let names: std::collections::BTreeSet<_> = hosts.flat_map(skipped_claims).collect();
     let local = volumes.iter().filter(|it| it.is_local_and_bound());
     let claims: Vec<_> = local.map(|it| it.claim.as_str()).collect();
     let unknown = names.iter().filter(|name| !claims.contains(&name.as_str()));
@@ -82,9 +80,8 @@ pub fn settings(engine: &Engine, vars: &Vars) -> Result<Option<Settings>, Failur
 }
 
 /// Returns whether commands bring back the files that a host's volumes lack.
-pub fn restores_files(engine: &Engine, vars: &Vars) -> bool {
-    vars.get("volume_backup").is_some()
-        && engine.condition("k3sup_setting('volume_restore') | bool", vars) != Ok(false)
+pub fn restores_files(vars: &Vars) -> bool {
+    vars.get("volume_backup").is_some() && NodeSettings::of(vars).volume_restore()
 }
 
 /// Returns the path of restic on the control node. Without `may_download`, there may be none.
@@ -201,7 +198,7 @@ pub(super) async fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
             ));
         }
         variables.push((host.name.to_owned(), "k3sup_volume_config", secret_text(&json!(config))));
-        if !run.cluster.is_ready(host.name) && restores_files(engine, vars) {
+        if !run.cluster.is_ready(host.name) && restores_files(vars) {
             starting.push((host.name.to_owned(), config));
         }
     }
@@ -276,7 +273,7 @@ async fn request_restores(
         }
     };
     let vars = run.fleet.hosts.iter().map(|it| &it.vars);
-    for warning in unknown_skipped_claims(&run.context.engine, vars, &all) {
+    for warning in unknown_skipped_claims(vars, &all) {
         run.context.warn(warning);
     }
     for (host, config) in hosts {
@@ -286,7 +283,7 @@ async fn request_restores(
         });
         let mut options = RestoreOptions::default();
         let vars = run.fleet.hosts.iter().filter(|it| it.name == host).map(|it| &it.vars);
-        options.skipped = vars.flat_map(|it| skipped_claims(&run.context.engine, it)).collect();
+        options.skipped = vars.flat_map(skipped_claims).collect();
         let request = json!((config, Request::Restore(own, options)));
         set_variable(run, host, "k3sup_volume_restore", secret_text(&request));
     }

@@ -4,13 +4,12 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::{Inventory, has_extra};
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_builtin::current_release_path;
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::release::program_version;
-use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_inventory::NodeSettings;
 
 use super::Builtin;
 use crate::client::{ClientResult, HostClient};
@@ -111,7 +110,7 @@ fn select_kubernetes(inventory: &mut Inventory, to: &str) -> Result<String, Fail
 fn local_version(inventory: &Inventory) -> Option<String> {
     let mut vars = inventory.servers().next()?.vars.clone();
     vars.push(inventory.extra.clone());
-    let dir = eval_host_var(&Engine::new(), &vars, "kubernetes_bin_dir | default('', true)")?;
+    let dir = NodeSettings::of(&vars).kubernetes_bin_dir().as_str()?.to_owned();
     Path::new(&dir)
         .is_absolute()
         .then(|| program_version(&Path::new(&dir).join("kube-apiserver")))?

@@ -4,7 +4,6 @@ use k3sup_rs_ansible::inventory::Host;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_distribution::network::NodeNetwork;
-use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::K3s;
 use crate::distribution::templates::Templates;
@@ -43,11 +42,10 @@ impl Templates for K3s {
 
 /// Returns whether the node's address is not its SSH address, and flannel has no interface set.
 fn may_need_flannel_interface(host: &Host) -> bool {
-    let engine = Engine::new();
-    let value = |expression: &str| eval_host_var(&engine, &host.vars, expression);
-    let ssh_address = value("ansible_host").unwrap_or_else(|| host.name.clone());
-    let node_ip = NodeNetwork::known(&engine, &host.vars).node_ip;
+    let settings = host.settings();
+    let ssh_address = settings.ansible_host().unwrap_or_else(|| host.name.clone());
+    let node_ip = NodeNetwork::known(&Engine::new(), &host.vars).node_ip;
     node_ip.is_some_and(|address| address != ssh_address)
-        && value("config['flannel-iface']").is_none()
-        && value("config['flannel-backend']").is_none_or(|backend| backend != "none")
+        && settings.flannel_iface().is_none()
+        && settings.flannel_backend().is_none_or(|backend| backend != "none")
 }

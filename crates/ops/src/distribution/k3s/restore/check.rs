@@ -12,7 +12,6 @@ use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::network::NodeNetwork;
-use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_safeguards::{RestartKind, require_files};
 
 use crate::Context;
@@ -119,8 +118,7 @@ pub(super) fn check_supported(
         .iter()
         .filter_map(RestoreServer::k3s_installation)
         .any(uses_external_datastore)
-        || hosts
-            .any(|host| eval_host_var(&Engine::new(), &host.vars, "datastore_endpoint").is_some())
+        || hosts.any(|host| host.settings().datastore_endpoint().is_some())
     {
         let message = "the cluster uses an external datastore";
         let remedy = Remedy::manual("restore it with that datastore's tools");

@@ -3,10 +3,8 @@
 //! `intent.first` is the server that was reset, which the others join. The fence's `stamp` is the
 //! timestamp in the names of this restore's backups.
 
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::fence::FenceOperation;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::json;
 
 use crate::playbook_run::PlaybookOutcome;
@@ -45,10 +43,7 @@ impl Execution<'_> {
     fn has_unknown_agent_token(&self, server: &RestoreServer) -> bool {
         let is_set = server.k3s_installation().is_some_and(|it| !it.is_own && it.has_agent_token());
         let host = self.job.inventory.host(&server.name);
-        is_set
-            && host.is_none_or(|host| {
-                eval_host_var(&Engine::new(), &host.vars, "agent_token").is_none()
-            })
+        is_set && host.is_none_or(|host| host.settings().agent_token().is_none())
     }
 
     /// Deletes the node passwords that the snapshot has for the hosts of the inventory.

@@ -13,7 +13,7 @@ use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
-use k3sup_rs_distribution::settings::{configured_server_address, server_port, server_url};
+use k3sup_rs_distribution::settings::{configured_server_address, server_url};
 use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
 
@@ -68,7 +68,7 @@ impl ApiWorkload {
             let inventory_address = || configured_server_address(&engine, &host.name, &host.vars);
             vec![server_url(
                 &address.unwrap_or_else(inventory_address),
-                server_port(&engine, &host.vars),
+                host.settings().server_port(),
             )]
         };
         Ok(Self {
