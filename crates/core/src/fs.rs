@@ -4,6 +4,7 @@
 
 pub mod fstab;
 pub mod local_mounts;
+pub mod mounts;
 mod tree;
 
 use std::ffi::OsStr;

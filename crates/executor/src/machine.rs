@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use if_addrs::IfAddr;
+use k3sup_rs_core::fs::mounts::{self, Mounts};
 use k3sup_rs_protocol::{MachineFacts, Mount, Nic, NicAddress};
 
 use crate::{commands, users};
@@ -36,7 +37,7 @@ pub(super) fn machine(release: &HashMap<String, String>) -> MachineFacts {
         fqdn: fqdn(&text("/proc/sys/kernel/hostname"), &read_or_empty("/etc/hosts")),
         nics: nics(),
         gateway: gateway(&read_or_empty("/proc/net/route")),
-        mounts: read_or_empty("/proc/mounts").lines().filter_map(parse_mount).collect(),
+        mounts: mounts(),
         memory_free_bytes: meminfo_value("MemFree"),
         swap_bytes: (meminfo_value("SwapTotal"), meminfo_value("SwapFree")),
         processors,
@@ -228,16 +229,21 @@ fn gateway(table: &str) -> Option<String> {
     })
 }
 
-/// Parses a line of `/proc/mounts`. Returns `None` unless it is a disk or network file system.
-fn parse_mount(line: &str) -> Option<Mount> {
-    let fields: Vec<String> = line.split(' ').map(|field| field.replace("\\040", " ")).collect();
-    let [device, path, kind, options, ..] = fields.as_slice() else { return None };
+/// Returns the disks and network file systems. Only `ansible_mounts` has them, which Ansible leaves empty without a table.
+fn mounts() -> Vec<Mount> {
+    Mounts::of_this_host()
+        .known()
+        .map_or_default(|mounts| mounts.all().iter().filter_map(measure_mount).collect())
+}
+
+fn measure_mount(mount: &mounts::Mount) -> Option<Mount> {
+    let mounts::Mount { source: device, point, kind, options } = mount;
     if !device.starts_with('/') && !device.contains(":/") {
         return None;
     }
-    let stats = rustix::fs::statvfs(path.as_str()).ok()?;
+    let stats = rustix::fs::statvfs(point).ok()?;
     Some(Mount {
-        path: path.clone(),
+        path: point.display().to_string(),
         device: device.clone(),
         kind: kind.clone(),
         options: options.clone(),

@@ -68,7 +68,8 @@ pub(crate) fn list(dir: &str, metadata: &str) -> HostResult<Vec<SnapshotView>> {
     let entries = match std::fs::read_dir(dir) {
         Err(error) if is_absent(&error) => {
             // An empty list would say that the snapshots are gone.
-            let Some(mount) = local_mounts::missing_above(dir) else { return Ok(Vec::new()) };
+            let missing = local_mounts::missing_above(dir).map_err(io::Error::other);
+            let Some(mount) = missing.map_err(io_error)? else { return Ok(Vec::new()) };
             return Err(io_error(io::Error::other(format!("it is below {mount}"))));
         }
         other => other.map_err(io_error)?,

@@ -6,8 +6,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use k3sup_rs_core::digest::Sha256;
-use k3sup_rs_core::fs::local_mounts::{self, MOUNT_TABLE, read_table, without_links};
-use k3sup_rs_core::fs::{create_private_dir, fstab, parent, remove_dir_all, sync_dir};
+use k3sup_rs_core::fs::local_mounts::{self, without_links};
+use k3sup_rs_core::fs::mounts::Mounts;
+use k3sup_rs_core::fs::{create_private_dir, parent, remove_dir_all, sync_dir};
 
 use crate::{Backup, Config, Result, at, attributes};
 
@@ -53,9 +54,9 @@ impl Directory {
                 "{path} is not a directory; annotate the claim with k3sup-rs/backup=false"
             ));
         }
-        let mounts = fstab::mount_points(&read_table(MOUNT_TABLE));
-        let mount_point = resolved.ancestors().find(|it| mounts.iter().any(|mount| mount == it));
-        let mount_point = mount_point.unwrap_or(Path::new("/")).to_owned();
+        let mounts = Mounts::of_this_host().into_known().map_err(|error| error.to_string())?;
+        let mount_point =
+            mounts.holding(&resolved).map_or(Path::new("/"), |mount| &mount.point).to_owned();
         // A Btrfs subvolume is in no mount table.
         let is_boundary = mount_point == resolved
             || device(&resolved).is_some_and(|it| Some(it) != device(parent(&resolved)));
@@ -75,18 +76,19 @@ impl Directory {
     }
 
     /// Returns the mount points inside the directory that are mounted.
-    pub(crate) fn inner_mounts(&self) -> Vec<PathBuf> {
-        let mut points = fstab::mount_points(&read_table(MOUNT_TABLE));
-        points.retain(|it| it.starts_with(&self.path) && *it != self.path);
-        points
+    pub(crate) fn inner_mounts(&self) -> io::Result<Vec<PathBuf>> {
+        let mounts = Mounts::of_this_host().into_known().map_err(io::Error::other)?;
+        let inner = mounts.points_within(&self.path).filter(|point| *point != self.path);
+        Ok(inner.map(Path::to_owned).collect())
     }
 
     /// Returns a declared mount point above or inside the directory that is not mounted.
-    pub(crate) fn missing_mount(&self) -> Option<PathBuf> {
+    pub(crate) fn missing_mount(&self) -> Result<Option<PathBuf>> {
         let points = local_mounts::declared().into_iter().map(|it| it.point);
         let mut paths =
             [self.path.clone()].into_iter().chain(points.filter(|it| it.starts_with(&self.path)));
-        paths.find_map(|it| Some(local_mounts::missing_above(&it)?.point))
+        let missing = paths.find_map(|path| local_mounts::missing_above(&path).transpose());
+        Ok(missing.transpose().map_err(|error| error.to_string())?.map(|mount| mount.point))
     }
 
     /// Records that the directory has only a part of its files, until [`Self::finish_moving`].
@@ -96,7 +98,7 @@ impl Directory {
     }
 
     pub(crate) fn finish_moving(&self) -> io::Result<()> {
-        for path in self.inner_mounts().iter().chain([&self.path]) {
+        for path in self.inner_mounts()?.iter().chain([&self.path]) {
             rustix::fs::syncfs(File::open(path)?)?;
         }
         fs::remove_file(self.staging.join(MOVING))?;
@@ -191,7 +193,7 @@ impl Directory {
     /// of each inner file system stay on it, and that place has a link to them.
     pub(crate) fn move_aside_across_mounts(&self) -> io::Result<PathBuf> {
         let aside = self.create_aside()?;
-        move_around_mounts(&self.path, &aside, &self.inner_mounts()).map(|()| aside)
+        move_around_mounts(&self.path, &aside, &self.inner_mounts()?).map(|()| aside)
     }
 
     fn create_aside(&self) -> io::Result<PathBuf> {

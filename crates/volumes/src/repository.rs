@@ -68,7 +68,7 @@ pub async fn inspect(config: &Config, is_new_cluster: bool) -> Result<Vec<String
     let Some(path) = local_path(config.location()).filter(|_| !config.is_off_site) else {
         return Ok(Vec::new());
     };
-    let warning = Storage::of_directory(path).await.own_disk.map(|_| {
+    let warning = Storage::of_directory(path).await?.own_disk.map(|_| {
         format!(
             "the repository {} is on a disk of {node}, so its backups are lost with that host; use other storage, or set `volume_backup.off_site: true` if this storage outlasts the host",
             path.display()

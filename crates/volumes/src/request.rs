@@ -48,7 +48,7 @@ impl Request {
                 json!(state)
             }
             Self::List => json!(repository::list(&Restic { config, lock: None }).await?),
-            Self::Storage => json!(Storage::of(config).await),
+            Self::Storage => json!(Storage::of(config).await?),
             Self::Backup { claims, force, release, verify } => {
                 if *verify {
                     repository::verify(config).await?;

@@ -358,7 +358,7 @@ impl Job<'_> {
             && directory.path == Path::new(&backup.path);
         let former = (is_same_place && backup.mount.len() > directory.mount_tag().len())
             .then(|| PathBuf::from(&backup.mount));
-        match former.or_else(|| directory.missing_mount()).filter(|_| !self.options.force) {
+        match former.or(directory.missing_mount()?).filter(|_| !self.options.force) {
             Some(mount) => Err(format!(
                 "its disk {} is not mounted; mount it, or use `k3sup-rs volume restore --force`",
                 mount.display()
@@ -443,7 +443,8 @@ impl Job<'_> {
     ) -> Result<Option<PathBuf>> {
         let inner = self.better_inner_backups(directory, backup).await?;
         let download = Download::new(&self.restic, directory, backup, self.options.force).await;
-        let previous = if let Some(mount) = directory.inner_mounts().first() {
+        let inner_mounts = directory.inner_mounts().map_err(|error| error.to_string())?;
+        let previous = if let Some(mount) = inner_mounts.first() {
             if directory.has_data()? && !directory.is_half_restored() {
                 return Err(format!(
                     "its files cannot be moved aside, because {} is mounted inside it; move them out of both file systems yourself",

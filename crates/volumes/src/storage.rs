@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use k3sup_rs_core::fs::local_mounts::{
-    self, DeclaredMount, MOUNT_TABLE, read_table, without_links,
-};
+use k3sup_rs_core::fs::local_mounts::{self, DeclaredMount, without_links};
+use k3sup_rs_core::fs::mounts::{Mount, Mounts};
 use serde::{Deserialize, Serialize};
 
 use crate::config::local_path;
@@ -91,13 +90,16 @@ fn is_own_address(address: &IpAddr) -> bool {
     address.is_loopback() || source().is_ok_and(|it| it.ip() == *address)
 }
 
-fn missing_mount(config: &Config) -> Option<DeclaredMount> {
-    local_mounts::missing_above(local_path(config.location())?)
+fn missing_mount(config: &Config) -> Result<Option<DeclaredMount>> {
+    let Some(path) = local_path(config.location()) else { return Ok(None) };
+    local_mounts::missing_above(path).map_err(|error| error.to_string())
 }
 
 /// Mounts the repository's file system if it is absent. A boot tries only once, and a NAS may be late.
 pub(crate) async fn retry_mount(config: &Config) {
-    let Some(mount) = missing_mount(config).filter(|it| it.is_automatic) else { return };
+    let Ok(Some(mount @ DeclaredMount { is_automatic: true, .. })) = missing_mount(config) else {
+        return;
+    };
     let (program, arguments) = mount.command();
     let mut command = tokio::process::Command::new(program);
     command.env("PATH", PATH).args(arguments).stdin(Stdio::null()).kill_on_drop(true);
@@ -112,17 +114,17 @@ pub(crate) async fn retry_mount(config: &Config) {
 /// Fails if the repository is below a mount point whose file system is absent. A repository there would
 /// be lost with the host, and hidden by the next mount.
 pub(crate) fn require_mount(config: &Config) -> Result<()> {
-    let Some(mount) = missing_mount(config) else { return Ok(()) };
+    let Some(mount) = missing_mount(config)? else { return Ok(()) };
     let (program, arguments) = mount.command();
     let arguments = shell_words::join(arguments);
     Err(format!("the repository is below {mount}; run `{program} {arguments}` on {}", config.node))
 }
 
 impl Storage {
-    pub(crate) async fn of(config: &Config) -> Self {
+    pub(crate) async fn of(config: &Config) -> Result<Self> {
         let location = config.location();
         let mut storage = match (local_path(location), location.split_once(':')) {
-            (Some(path), _) => Self::of_directory(path).await,
+            (Some(path), _) => Self::of_directory(path).await?,
             (None, Some(("sftp", rest))) => Self::of_sftp(rest).await,
             (None, Some(("rest" | "s3", rest))) => {
                 Self { server: Some(Server::resolve(rest).await), ..Self::default() }
@@ -140,24 +142,25 @@ impl Storage {
         let named = config.environment.values().map(|it| it.0.expose()).chain(implied);
         storage.files.extend(named.filter(|it| is_file(it)).map(|it| vec![it.to_owned()]));
         storage.files.retain(|group| !group.is_empty());
-        storage
+        Ok(storage)
     }
 
-    pub(crate) async fn of_directory(path: &Path) -> Self {
+    pub(crate) async fn of_directory(path: &Path) -> Result<Self> {
         // Resolving the path also triggers an automount, so it precedes the table.
         let path = without_links(path).unwrap_or_else(|_| path.to_owned());
-        let table = read_table(MOUNT_TABLE);
-        let Some(Mount { source, point, kind }) = Mount::holding(&table, &path) else {
-            return Self::default();
+        let mounts = Mounts::of_this_host().into_known().map_err(|error| error.to_string())?;
+        let Some(Mount { source, point, kind, .. }) = mounts.holding(&path) else {
+            return Ok(Self::default());
         };
-        if SERVED.contains(&kind) {
+        let point = Some(point.clone());
+        Ok(if SERVED.contains(&kind.as_str()) {
             let server = Some(Server::resolve(source).await);
-            Self { network_mount: Some(point), server, ..Self::default() }
-        } else if REMOTE.contains(&kind) {
-            Self { network_mount: Some(point), ..Self::default() }
+            Self { network_mount: point, server, ..Self::default() }
+        } else if REMOTE.contains(&kind.as_str()) {
+            Self { network_mount: point, ..Self::default() }
         } else {
-            Self { own_disk: Some(point), ..Self::default() }
-        }
+            Self { own_disk: point, ..Self::default() }
+        })
     }
 
     async fn of_sftp(location: &str) -> Self {
@@ -191,25 +194,6 @@ fn is_file(path: &str) -> bool {
     path.starts_with('/') && Path::new(path).is_file()
 }
 
-#[derive(Debug, PartialEq)]
-struct Mount<'a> {
-    source: &'a str,
-    point: PathBuf,
-    kind: &'a str,
-}
-
-impl<'a> Mount<'a> {
-    /// Returns the entry of the mount `table` that holds `path`. A later one covers an earlier one.
-    fn holding(table: &'a str, path: &Path) -> Option<Self> {
-        let entries = table.lines().filter_map(|line| {
-            let mut fields = line.split(' ');
-            let (source, point) = (fields.next()?, fields.next()?.replace("\\040", " ").into());
-            Some(Self { source, point, kind: fields.next()? })
-        });
-        entries.filter(|it| path.starts_with(&it.point)).max_by_key(|it| it.point.as_os_str().len())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -227,13 +211,5 @@ mod tests {
             assert_eq!(host_of(location), "nas", "{location}");
         }
         assert_eq!(host_of("http://[fd00::1]:9000/bucket"), "fd00::1");
-    }
-
-    #[test]
-    fn the_innermost_and_latest_mount_holds_a_path() {
-        let table =
-            "/dev/a / ext4 rw\nsystemd-1 /my\\040nas autofs rw\nnas:/x /my\\040nas nfs4 rw\n";
-        let kind = |path| Mount::holding(table, Path::new(path)).unwrap().kind;
-        assert_eq!((kind("/my nas/volumes"), kind("/my nasty")), ("nfs4", "ext4"));
     }
 }

@@ -1,9 +1,12 @@
-//! Reads tables in the format of `/etc/fstab`, which `/proc/mounts` shares.
+//! Reads `/etc/fstab`.
 
 use std::path::{Path, PathBuf};
 
+use super::mounts::Mounts;
+use crate::observed::{Observed, ReadError};
+
 /// Returns the mount points in `table`.
-pub fn mount_points(table: &str) -> Vec<PathBuf> {
+pub(super) fn mount_points(table: &str) -> Vec<PathBuf> {
     let lines = table.lines().filter(|line| !line.trim_start().starts_with('#'));
     lines
         .filter_map(|line| Some(line.split_whitespace().nth(1)?.replace("\\040", " ").into()))
@@ -11,17 +14,17 @@ pub fn mount_points(table: &str) -> Vec<PathBuf> {
 }
 
 /// Returns a mount point of `fstab` that would hold `path`, but is not among the `mounts`.
-pub fn missing_mount(fstab: &str, mounts: &str, path: &Path) -> Option<PathBuf> {
-    mount_points(fstab).into_iter().find(|point| is_missing(point, mounts, path))
-}
-
-/// Returns whether a file system at `point` would hold `path`, but is not among the `mounts`.
-pub(super) fn is_missing(point: &Path, mounts: &str, path: &Path) -> bool {
-    path.starts_with(point) && {
-        let mounted = mount_points(mounts);
-        let holder = path.ancestors().find(|it| mounted.iter().any(|other| other == it));
-        holder.is_some_and(|holder| !holder.starts_with(point))
+pub fn missing_mount(
+    fstab: &str,
+    mounts: &Observed<Mounts>,
+    path: &Path,
+) -> Result<Option<PathBuf>, ReadError> {
+    for point in mount_points(fstab) {
+        if mounts.lacks(&point, path)? {
+            return Ok(Some(point));
+        }
     }
+    Ok(None)
 }
 
 #[cfg(test)]
@@ -30,6 +33,7 @@ mod tests {
 
     #[test]
     fn only_an_unmounted_entry_that_would_hold_the_path_is_missing() {
+        let path = Path::new("/my data/db");
         let root = "/dev/a / ext4 rw 0 0\n";
         for (fstab, mounts, expected) in [
             ("LABEL=d /my\\040data ext4 nofail 0 2", root, Some("/my data")),
@@ -37,10 +41,11 @@ mod tests {
             ("# LABEL=d /my\\040data ext4", root, None),
             ("LABEL=d /my ext4\nLABEL=s none swap\nLABEL=r / ext4", root, None),
             ("nas:/s /my\\040data/db/snapshots nfs", root, None),
-            ("LABEL=d /my\\040data ext4", "", None),
+            ("LABEL=r / ext4\nLABEL=o /other ext4", "", None),
         ] {
-            let missing = missing_mount(fstab, mounts, Path::new("/my data/db"));
+            let missing = missing_mount(fstab, &Mounts::parse(mounts.as_bytes()), path).unwrap();
             assert_eq!(missing.as_deref(), expected.map(Path::new), "{fstab}");
         }
+        missing_mount("LABEL=d /my\\040data ext4", &Mounts::parse(b""), path).unwrap_err();
     }
 }

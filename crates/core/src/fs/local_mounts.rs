@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
 
 use super::fstab;
-
-/// The table of the file systems that are mounted. Only Linux has it.
-pub const MOUNT_TABLE: &str = "/proc/self/mounts";
+use super::mounts::Mounts;
+use crate::observed::{Observed, ReadError};
 
 const FSTAB: &str = "/etc/fstab";
 
@@ -100,9 +99,23 @@ fn enabled_units(dir: &Path) -> Vec<DeclaredMount> {
 }
 
 /// Returns a declared mount that would hold `path`, also through a link, but is not mounted.
-pub fn missing_above(path: &Path) -> Option<DeclaredMount> {
-    let (path, mounts) = (destination(path)?, read_table(MOUNT_TABLE));
-    declared().into_iter().find(|it| fstab::is_missing(&it.point, &mounts, &path))
+pub fn missing_above(path: &Path) -> Result<Option<DeclaredMount>, ReadError> {
+    let Some(path) = destination(path) else { return Ok(None) };
+    first_missing(declared(), &Mounts::of_this_host(), &path)
+}
+
+/// Returns the first of the `declared` mounts that would hold `path`, but is not among the `mounts`.
+pub fn first_missing(
+    declared: impl IntoIterator<Item = DeclaredMount>,
+    mounts: &Observed<Mounts>,
+    path: &Path,
+) -> Result<Option<DeclaredMount>, ReadError> {
+    for mount in declared {
+        if mounts.lacks(&mount.point, path)? {
+            return Ok(Some(mount));
+        }
+    }
+    Ok(None)
 }
 
 /// Like [`without_links`], but also follows broken links, because their targets may be on the missing disk.
@@ -120,7 +133,7 @@ fn destination(path: &Path) -> Option<PathBuf> {
 }
 
 /// Returns the text of a file, which is empty if it cannot be read.
-pub fn read_table(path: impl AsRef<Path>) -> String {
+fn read_table(path: impl AsRef<Path>) -> String {
     String::from_utf8_lossy_owned(fs::read(path).unwrap_or_default())
 }
 

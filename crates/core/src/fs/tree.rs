@@ -2,14 +2,13 @@
 //!
 //! Scripts that must work on a host without this program use `templates/remove-tree.sh.j2`.
 
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::ignore_not_found;
-use super::local_mounts::MOUNT_TABLE;
+use super::mounts::Mounts;
+use crate::observed::Observed;
 
 /// Removes a directory and its contents if it exists. The targets of symbolic links stay.
 ///
@@ -18,16 +17,22 @@ use super::local_mounts::MOUNT_TABLE;
 /// be determined.
 pub fn remove_dir_all(path: &Path) -> io::Result<()> {
     // Unlike device numbers, this table also shows bind mounts of the same file system.
-    let table = cfg!(target_os = "linux").then_some(Path::new(MOUNT_TABLE));
+    let table = cfg!(target_os = "linux").then_some(Mounts::of_this_host);
     ignore_not_found(remove_unless_mounted(path, table))
 }
 
-fn remove_unless_mounted(path: &Path, table: Option<&Path>) -> io::Result<()> {
+fn remove_unless_mounted(
+    path: &Path,
+    table: Option<impl FnOnce() -> Observed<Mounts>>,
+) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir() {
         // The paths in the table contain no links.
         let resolved = fs::canonicalize(path)?;
         let point = match table {
-            Some(table) => mount_points(table)?.into_iter().find(|it| it.starts_with(&resolved)),
+            Some(table) => {
+                let mounts = table().into_known().map_err(io::Error::other)?;
+                mounts.points_within(&resolved).next().map(Path::to_owned)
+            }
             None => mount_point_by_device(&resolved)?,
         };
         if let Some(point) = point {
@@ -56,28 +61,6 @@ fn mount_point_by_device(root: &Path) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
-fn mount_points(table: &Path) -> io::Result<Vec<PathBuf>> {
-    let unreadable = |reason: &dyn std::fmt::Display| {
-        io::Error::other(format!("cannot look for mount points in {}: {reason}", table.display()))
-    };
-    let text = fs::read(table).map_err(|error| unreadable(&error))?;
-    let lines = text.trim_ascii_end().split(|byte| *byte == b'\n');
-    let points = lines.map(|line| unescape(line.split(|byte| *byte == b' ').nth(1)?));
-    points.collect::<Option<_>>().ok_or_else(|| unreadable(&"it is not a mount table"))
-}
-
-/// Decodes the octal escapes that the kernel writes for white space and backslashes.
-fn unescape(field: &[u8]) -> Option<PathBuf> {
-    let mut parts = field.split(|byte| *byte == b'\\');
-    let mut path = parts.next()?.to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(3)?;
-        path.push(u8::from_str_radix(str::from_utf8(digits).ok()?, 8).ok()?);
-        path.extend(rest);
-    }
-    Some(OsString::from_vec(path).into())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -90,7 +73,8 @@ mod tests {
         fs::create_dir_all(&volume).unwrap();
         fs::create_dir(home.join("data/a")).unwrap();
         std::os::unix::fs::symlink("data", home.join("link")).unwrap();
-        let remove = |path: &str| remove_unless_mounted(&home.join(path), Some(&table));
+        let mounts = || Mounts::parse(&fs::read(&table).unwrap_or_default());
+        let remove = |path: &str| remove_unless_mounted(&home.join(path), Some(mounts));
 
         assert_eq!(remove("data").unwrap_err().kind(), io::ErrorKind::Other);
         fs::write(&table, "").unwrap();
@@ -112,7 +96,7 @@ mod tests {
         let tree = home.path().join("tree");
         fs::create_dir_all(tree.join("a/b")).unwrap();
         std::os::unix::fs::symlink(home.path(), tree.join("a/link")).unwrap();
-        remove_unless_mounted(&tree, None).unwrap();
+        remove_unless_mounted(&tree, None::<fn() -> _>).unwrap();
         assert!(home.path().exists() && !tree.exists());
         assert_eq!(mount_point_by_device(Path::new("/dev")).unwrap(), Some("/dev".into()));
     }

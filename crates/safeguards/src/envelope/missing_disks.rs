@@ -3,6 +3,7 @@
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::fs::local_mounts::DeclaredMount;
+use k3sup_rs_core::observed::ReadError;
 
 use crate::Run;
 use crate::survey::inspection::{find_missing_disks, snapshot_directory, store_directory};
@@ -36,7 +37,14 @@ pub(super) async fn check_snapshot_directory(
     missing.first_key_value().map_or(Ok(()), |it| Err(refuse(it, "no snapshot would be saved")))
 }
 
-fn refuse((host, disk): (&String, &DeclaredMount), effect: &str) -> Failure {
+fn refuse((host, disk): (&String, &Result<DeclaredMount, ReadError>), effect: &str) -> Failure {
+    let disk = match disk {
+        Ok(disk) => disk,
+        Err(error) => {
+            let remedy = Remedy::manual("make /proc/mounts readable").then_again();
+            return Refusal::new(format!("{host}: {error}"), remedy).nothing_changed().into();
+        }
+    };
     let ((program, arguments), point) = (disk.command(), disk.point.display());
     let mount = Remedy::manual(format!("mount it: `{program} {}`", shell_words::join(arguments)));
     let release = Remedy::manual("remove its entry from /etc/fstab, or its mount unit");

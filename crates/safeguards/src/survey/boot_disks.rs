@@ -6,8 +6,9 @@ use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_cluster::checks::HostInspection;
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
-use k3sup_rs_core::fs::fstab;
-use k3sup_rs_core::fs::local_mounts::DeclaredMount;
+use k3sup_rs_core::fs::local_mounts::{DeclaredMount, first_missing};
+use k3sup_rs_core::fs::mounts::Mounts;
+use k3sup_rs_core::observed::ReadError;
 
 use super::reader::Reader;
 use super::used_mounts;
@@ -66,18 +67,23 @@ pub(super) fn run_with_functions(
 }
 
 /// Returns a mount that would hold `directory`, also through a link, but is missing.
-pub(super) fn missing_above(directory: &str, reader: &mut Reader<'_>) -> Option<DeclaredMount> {
-    let [table, mounts] = ["/etc/fstab", "/proc/mounts"].map(|path| reader.text(path));
+pub(super) fn missing_above(
+    directory: &str,
+    reader: &mut Reader<'_>,
+) -> Result<Option<DeclaredMount>, ReadError> {
+    let (table, mounts) = (reader.text("/etc/fstab"), reader.mounts());
     let output = run_with_functions(r#"target_and_units "$1""#, &[directory], reader);
     let (target, units) =
         output.as_deref().and_then(|it| it.split_once('\n')).unwrap_or((directory, ""));
-    let mounts = mounts?;
-    let missing = |line: &str| fstab::missing_mount(line, &mounts, Path::new(target));
-    let of_unit =
-        |line: &str| Some(DeclaredMount::of_unit(line.split(' ').next()?, missing(line)?));
-    let entry =
-        || DeclaredMount::from_entry(table.as_deref()?.lines().find(|it| missing(it).is_some())?);
-    units.lines().find_map(of_unit).or_else(entry)
+    let of_unit = |line: &str| {
+        Some(DeclaredMount::of_unit(
+            line.split(' ').next()?,
+            DeclaredMount::from_entry(line)?.point,
+        ))
+    };
+    let entries =
+        table.as_deref().unwrap_or_default().lines().filter_map(DeclaredMount::from_entry);
+    first_missing(units.lines().filter_map(of_unit).chain(entries), &mounts, Path::new(target))
 }
 
 /// Returns the mount points for which a node is waiting. `read` asks its host, and gives `None` if that fails.
@@ -103,8 +109,9 @@ fn required_by(check: &str) -> Vec<String> {
 
 /// Returns the mount points of `/etc/fstab` whose devices are absent. systemd would enter its emergency mode.
 pub(super) fn absent(reader: &mut Reader<'_>) -> Vec<String> {
-    let [table, mounts] = ["/etc/fstab", "/proc/mounts"].map(|path| reader.text(path));
-    let Some((table, mounts)) = table.zip(mounts) else { return Vec::new() };
+    let (table, mounts) = (reader.text("/etc/fstab"), reader.mounts());
+    let Some(table) = table else { return Vec::new() };
+    let Some(mounts) = reader.noted(mounts.into_known().map(Some)) else { return Vec::new() };
     let mut points = Vec::new();
     for (path, point) in required_and_unmounted(&table, &mounts) {
         if let Some(ReadResult::Path(None)) =
@@ -117,10 +124,10 @@ pub(super) fn absent(reader: &mut Reader<'_>) -> Vec<String> {
 }
 
 /// Returns the device file and the mount point of each such entry of `table`.
-fn required_and_unmounted<'a>(table: &'a str, mounts: &str) -> Vec<(String, &'a str)> {
+fn required_and_unmounted<'a>(table: &'a str, mounts: &Mounts) -> Vec<(String, &'a str)> {
     let is_mounted = |point: &str| {
-        let mut points = mounts.lines().filter_map(|line| line.split(' ').nth(1));
-        points.any(|it| it.trim_end_matches('/') == point.trim_end_matches('/'))
+        let point = point.replace("\\040", " ");
+        mounts.all().iter().any(|mount| mount.point == Path::new(&point))
     };
     let entry = |line: &'a str| {
         let mut fields = line.split_whitespace();
@@ -154,7 +161,10 @@ mod tests {
     fn only_a_local_disk_that_the_boot_waits_for_counts() {
         let table = "UUID=a / ext4 defaults\nUUID=b /mnt/usb ext4 defaults 0 2\n/dev/sdc1 /mnt/spare ext4 rw,nofail\n\
                      #/dev/sdd1 /old ext4 defaults\nUUID=e none swap sw\nnas:/x /mnt/nas nfs defaults";
-        let found = required_and_unmounted(table, "/dev/root / ext4 rw 0 0");
+        let found = required_and_unmounted(
+            table,
+            Mounts::parse(b"/dev/root / ext4 rw 0 0").known().unwrap(),
+        );
         assert_eq!(found, [("/dev/disk/by-uuid/b".to_owned(), "/mnt/usb")]);
     }
 }

@@ -12,8 +12,8 @@ use k3sup_rs_cluster::checks::{
 use k3sup_rs_cluster::decisions::credentials::{FileStatus, is_passwd_modified};
 use k3sup_rs_cluster::layout::{Layout, Role, external_installation};
 use k3sup_rs_cluster::protocol::{HostErrorKind, Read, ReadResult};
-use k3sup_rs_core::fs::fstab;
 use k3sup_rs_core::fs::local_mounts::DeclaredMount;
+use k3sup_rs_core::observed::{Observed, ReadError};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::yaml;
 
@@ -106,12 +106,12 @@ pub(crate) async fn find_hand_mounts(run: &mut Run<'_>) -> BTreeMap<String, Vec<
 pub(crate) async fn find_missing_disks(
     run: &mut Run<'_>,
     directory: impl Fn(&HostRun, &Layout) -> Option<String>,
-) -> BTreeMap<String, DeclaredMount> {
+) -> BTreeMap<String, Result<DeclaredMount, ReadError>> {
     let inspect =
         |run: &Run<'_>, index: usize, location: &NodeLocation, reader: &mut Reader<'_>| {
             let host =
                 run.hosts.get(index).filter(|it| it.lab_root().is_empty() && !it.observe_only)?;
-            boot_disks::missing_above(&directory(host, &location.layout)?, reader)
+            boot_disks::missing_above(&directory(host, &location.layout)?, reader).transpose()
         };
     read_until_known(run, inspect).await
 }
@@ -189,8 +189,8 @@ fn inspect_host(
         }
     }
     if host.lab_root().is_empty() {
-        inspection.missing_data_mount =
-            boot_disks::missing_above(&store_directory(&location.layout), reader);
+        let missing = boot_disks::missing_above(&store_directory(&location.layout), reader);
+        inspection.missing_data_mount = reader.noted(missing);
         inspection.missing_mount =
             inspection.missing_data_mount.as_ref().map(|it| it.point.display().to_string());
         inspection.data_mount = data_mount(&location.layout, reader);
@@ -252,11 +252,9 @@ fn restarts(host: &HostRun, service: &str, reader: &mut Reader<'_>) -> Option<(u
 }
 
 fn data_mount(layout: &Layout, reader: &mut Reader<'_>) -> Option<String> {
-    let mounted = fstab::mount_points(&reader.text("/proc/mounts")?);
-    let point = Path::new(&layout.data_dir)
-        .ancestors()
-        .find(|it| mounted.iter().any(|point| point == it))?;
-    Some(point.display().to_string())
+    // The reader has noted a failed read.
+    let Observed::Known(mounts) = reader.mounts() else { return None };
+    Some(mounts.holding(Path::new(&layout.data_dir))?.point.display().to_string())
 }
 
 pub(crate) fn cluster_networks(run: &Run<'_>) -> Vec<(&'static str, String)> {
@@ -340,8 +338,9 @@ fn inspect_snapshot_directory(
     let path = settings_of(host).config_text(key).or_else(installed);
     let path = path.unwrap_or_else(|| format!("{}/server/db/snapshots", layout.data_dir));
     if host.lab_root().is_empty() {
+        let missing = boot_disks::missing_above(&path, reader);
         inspection.missing_snapshot_mount =
-            boot_disks::missing_above(&path, reader).map(|it| it.point.display().to_string());
+            reader.noted(missing).map(|mount| mount.point.display().to_string());
     }
     if let Some(ReadResult::Space { free_bytes, .. }) =
         reader.get(Read::Space { path: path.clone() })

@@ -2,6 +2,8 @@
 
 use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_cluster::protocol::{CommandSpec, HostError, Output, Read, ReadResult, ServiceFacts};
+use k3sup_rs_core::fs::mounts::Mounts;
+use k3sup_rs_core::observed::{Observed, ReadError};
 
 /// The size of the largest file that is inspected.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -55,6 +57,21 @@ impl<'a> Reader<'a> {
             ReadResult::File(Some(bytes)) => Some(String::from_utf8_lossy(bytes).into_owned()),
             _ => None,
         }
+    }
+
+    pub(super) fn mounts(&mut self) -> Observed<Mounts> {
+        Mounts::parse(self.text("/proc/mounts").unwrap_or_default().as_bytes())
+    }
+
+    /// Returns what `result` has found, or notes why that is unknown.
+    pub(super) fn noted<T>(&mut self, result: Result<Option<T>, ReadError>) -> Option<T> {
+        result.unwrap_or_else(|error| {
+            let message = error.to_string();
+            if !self.errors.contains(&message) {
+                self.errors.push(message);
+            }
+            None
+        })
     }
 
     /// Returns the paths in `directory` that have one of `suffixes`.

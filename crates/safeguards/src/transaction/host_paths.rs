@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use k3sup_rs_cluster::protocol::{MovingHostPath, PathFacts, PathKind, Read, ReadResult};
+use k3sup_rs_core::fs::mounts::Mounts;
+use k3sup_rs_core::observed::Observed;
 use k3sup_rs_core::problem::Problem;
 
 use super::drains::index_of;
@@ -105,16 +107,13 @@ async fn is_shared(run: &mut Run<'_>, node: &str, path: &str) -> Option<bool> {
     let table = Read::File { path: "/proc/mounts".to_owned(), bytes_max: MOUNTS_BYTES_MAX };
     let ReadResult::File(table) = read(run, node, table).await? else { return None };
     let path = facts.and_then(|it| it.real).unwrap_or_else(|| path.to_owned());
-    Some(is_on_shared_mount(&String::from_utf8_lossy(&table?), Path::new(&path)))
+    let Observed::Known(mounts) = Mounts::parse(&table?) else { return None };
+    Some(is_on_shared_mount(&mounts, Path::new(&path)))
 }
 
-fn is_on_shared_mount(table: &str, path: &Path) -> bool {
-    let mounts = table.lines().filter_map(|line| {
-        let mut fields = line.split(' ').skip(1);
-        Some((fields.next()?.replace("\\040", " "), fields.next()?))
-    });
-    let holder = mounts.filter(|it| path.starts_with(&it.0)).max_by_key(|it| it.0.len());
-    holder.is_some_and(|(_, kind)| SHARED_TYPES.iter().any(|shared| kind.starts_with(shared)))
+fn is_on_shared_mount(mounts: &Mounts, path: &Path) -> bool {
+    let holder = mounts.holding(path);
+    holder.is_some_and(|mount| SHARED_TYPES.iter().any(|shared| mount.kind.starts_with(shared)))
 }
 
 async fn read(run: &mut Run<'_>, node: &str, read: Read) -> Option<ReadResult> {
@@ -131,7 +130,8 @@ mod tests {
     #[test]
     fn the_innermost_mount_decides_whether_a_path_is_shared() {
         let table = "/dev/a / ext4 rw\nsystemd-1 /mnt/nas autofs rw\nnas:/x /mnt/nas nfs4 rw\n/dev/b /mnt/nas/ssd xfs rw";
-        let is_shared = |path| is_on_shared_mount(table, Path::new(path));
+        let mounts = Mounts::parse(table.as_bytes()).into_known().unwrap();
+        let is_shared = |path| is_on_shared_mount(&mounts, Path::new(path));
         assert!(is_shared("/mnt/nas/db"));
         assert!(!is_shared("/mnt/nas/ssd/db") && !is_shared("/mnt/nas2"));
     }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use k3sup_rs_cluster::decisions::{configuration, credentials, encryption, membership, versions};
 use k3sup_rs_core::fs::fstab;
+use k3sup_rs_core::fs::mounts::Mounts;
 use minijinja::value::{Kwargs, Rest, Value};
 use minijinja::{Environment, Error};
 use serde::de::DeserializeOwned;
@@ -45,7 +46,9 @@ const DECISIONS: &[(&str, Filter)] = &[
     ),
     ("missing_mount", |path, args| {
         let (table, mounts) = (args.required_text("fstab")?, args.required_text("mounts")?);
-        let point = fstab::missing_mount(&table, &mounts, Path::new(&text_of(path)?));
+        let mounts = Mounts::parse(mounts.as_bytes());
+        let point = fstab::missing_mount(&table, &mounts, Path::new(&text_of(path)?))
+            .map_err(|error| invalid(error.to_string()))?;
         Ok(point.map_or_default(|it| it.display().to_string()).into())
     }),
     ("is_passwd_modified", |passwd, args| {

@@ -89,7 +89,9 @@ pub struct SnapshotOutcome {
 
 /// Fails if `dir` belongs on a disk that is not mounted. The next mount would hide its snapshots.
 fn require_mount(dir: &Path) -> io::Result<()> {
-    let Some(mount) = local_mounts::missing_above(dir) else { return Ok(()) };
+    let Some(mount) = local_mounts::missing_above(dir).map_err(io::Error::other)? else {
+        return Ok(());
+    };
     Err(io::Error::other(format!(
         "the snapshot directory is below {mount}; mount it, or change etcd-snapshot-dir"
     )))
