@@ -34,7 +34,8 @@ fn walk(folder: &Path) -> Vec<PathBuf> {
 /// Returns the crates in the order of the documentation's table.
 fn documented_crates() -> Vec<String> {
     let page = read("docs/architecture.md");
-    let names = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` |"));
+    let section = page.split("\n## ").find(|section| section.starts_with("Crates")).unwrap();
+    let names = section.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` |"));
     names.map(|(name, _)| name.to_owned()).collect()
 }
 
@@ -91,6 +92,7 @@ fn crates_avoid_their_forbidden_dependencies() {
     for (name, forbidden) in [
         ("executor", &["store", "openraft", "ssh", "russh", "cluster"][..]),
         ("ssh", &["cluster"]),
+        ("runner", &["kube", "k3s", "builtin", "distribution", "volumes", "k8s-openapi"]),
         ("k3s", &["ansible"]),
         ("builtin", &["ansible"]),
         ("store", &["cluster", "protocol"]),

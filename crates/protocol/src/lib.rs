@@ -367,6 +367,20 @@ pub enum Read {
     StoredSecrets(StoreEndpoint),
 }
 
+impl Read {
+    /// Returns whether it observes the state of a node, which only the safeguards read again.
+    pub fn is_of_node(&self) -> bool {
+        matches!(
+            self,
+            Self::Disk { .. }
+                | Self::K3sDisk { .. }
+                | Self::Cluster { .. }
+                | Self::K3sCluster { .. }
+                | Self::K3sTokenHash { .. }
+        )
+    }
+}
+
 /// Replaces `$NAME` and `${NAME}` in `text` with the values from `lookup`. Unknown names are left
 /// unchanged.
 pub fn expand_variables(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {

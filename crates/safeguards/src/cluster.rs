@@ -254,6 +254,19 @@ impl ClusterState {
         self.registered.contains(node)
     }
 
+    /// Returns whether the Kubernetes API of `host` worked when its node was last observed.
+    pub(super) fn serves_api(&self, host: &HostRun) -> bool {
+        let is_k3s = self.locations.get(host.name()).is_some_and(|location| location.k3s.is_some());
+        let works = |view: &ClusterView| {
+            view.ready
+                && view
+                    .kubernetes
+                    .as_ref()
+                    .map_or(is_k3s, |kubernetes| kubernetes.problem.is_none())
+        };
+        !host.is_out && self.has_api(host.name()) && self.view(host).is_some_and(works)
+    }
+
     fn has_api(&self, host: &str) -> bool {
         let node = self.locations.get(host).and_then(|location| location.kubernetes.as_ref());
         node.is_some_and(|node| node.api.is_some()) && self.components(host).api
@@ -277,12 +290,7 @@ impl ClusterState {
         for host in hosts {
             let view = self.observe(host).and_then(|observation| observation.view);
             let view = view.filter(|view| view.ready);
-            let is_k3s =
-                self.locations.get(host.name()).is_some_and(|location| location.k3s.is_some());
-            let works = |view: &ClusterView| {
-                view.kubernetes.as_ref().map_or(is_k3s, |kubernetes| kubernetes.problem.is_none())
-            };
-            if self.has_api(host.name()) && view.as_ref().is_some_and(works) {
+            if view.is_some() && self.serves_api(host) {
                 self.api_servers.push(host.name().to_owned());
             }
             self.ready.insert(host.name().to_owned(), view.is_some());

@@ -26,6 +26,7 @@ mod phases;
 mod policy;
 mod preflight;
 mod preview;
+mod rules;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -36,10 +37,11 @@ mod workloads;
 pub use address::NodeLocation;
 pub use distribution::{BUILT_INS, command_name, k3s_versions};
 pub use phases::Phase;
-pub use phases::outages::{Requirement, RestartKind, require_files, require_nodes};
+pub use phases::outages::{Requirement, require_nodes};
 pub use policy::{execute, execute_with_phases};
 pub use preflight::{SurveyPurpose, examine};
 pub use preview::{Preview, PreviewRequest, preview, preview_with_warnings};
+pub use rules::{RestartKind, require_files};
 pub use transaction::drains::drain_options;
 pub use workloads::volumes;
 

@@ -27,6 +27,7 @@ use k3sup_rs_distribution::Provisioner;
 use k3sup_rs_distribution::RunHost;
 use k3sup_rs_runner::event::Event;
 use k3sup_rs_runner::variables::vars::PlayVars;
+use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The maximum size of a fence file to read.
 const FENCE_BYTES_MAX: u64 = 64 * 1024;
@@ -34,6 +35,29 @@ const FENCE_BYTES_MAX: u64 = 64 * 1024;
 /// Returns the read that detects whether a server is fenced.
 pub(crate) fn fence_read(data_dir: &str) -> Read {
     Read::File { path: format!("{data_dir}/{FENCE_PATH}"), bytes_max: FENCE_BYTES_MAX }
+}
+
+/// Returns the reads with which a run first observes `host`, besides those of its tasks.
+pub(crate) fn state_reads(run: &Run<'_>, host: &HostRun) -> Vec<Read> {
+    let mut reads = if host.run_files.has_paths() { host.run_files.reads() } else { Vec::new() };
+    let Some(location) = run.cluster.locations.get(host.name()) else { return reads };
+    if has_phase(run, Phase::ObserveCluster) {
+        reads.extend(location.state_reads());
+        reads.extend(crate::envelope::reads(host, location));
+        if host.fleet.role != Some(Role::LoadBalancer) {
+            reads.push(location.config_read());
+            reads.extend(crate::transaction::reads(&location.layout));
+        }
+    }
+    reads.extend(crate::token::reads(&location.layout));
+    if has_phase(run, Phase::ResolveRelease) {
+        reads.extend(crate::distribution::node_reads(location).installed_release());
+    }
+    if host.is_server() {
+        reads.push(fence_read(&location.layout.data_dir));
+        reads.extend(crate::phases::virtual_ip::reads(host));
+    }
+    reads
 }
 
 /// What the policy adds to a run.
@@ -94,35 +118,10 @@ impl ClusterRun for Run<'_> {
         self.prepare_distribution().await?;
         prepare_firewall_rules(self)?;
         let mut planned_reads = self.task_reads(playbook);
-        for ((host, planned_reads), _) in self
-            .hosts
-            .iter()
-            .zip(&mut planned_reads)
-            .zip(&participates)
-            .filter(|(_, participates)| **participates)
+        for ((host, reads), participates) in
+            self.hosts.iter().zip(&mut planned_reads).zip(participates)
         {
-            if let Some(location) = self.cluster.locations.get(host.name()) {
-                if has_phase(self, Phase::ObserveCluster) {
-                    planned_reads.extend(location.state_reads());
-                    planned_reads.extend(crate::envelope::reads(host, location));
-                    if host.fleet.role != Some(Role::LoadBalancer) {
-                        planned_reads.push(location.config_read());
-                        planned_reads.extend(crate::transaction::reads(&location.layout));
-                    }
-                }
-                planned_reads.extend(crate::token::reads(&location.layout));
-                if has_phase(self, Phase::ResolveRelease) {
-                    planned_reads
-                        .extend(crate::distribution::node_reads(location).installed_release());
-                }
-                if host.fleet.role == Some(Role::Server) {
-                    planned_reads.push(fence_read(&location.layout.data_dir));
-                    planned_reads.extend(crate::phases::virtual_ip::reads(host));
-                }
-            }
-            if host.run_files.has_paths() {
-                planned_reads.extend(host.run_files.reads());
-            }
+            reads.extend(participates.then(|| state_reads(self, host)).into_iter().flatten());
         }
         self.read_all(planned_reads).await;
         prepare_virtual_ip(self);

@@ -19,6 +19,9 @@ use super::address::NodeLocation;
 use super::survey::SurveyDepth;
 use super::{Phase, Run};
 use crate::cluster::ClusterState;
+use crate::envelope::changed_settings;
+use crate::rules::{self, Intent, RestartKind};
+use k3sup_rs_inventory::Inventory;
 use crate::health::kubernetes_health;
 use crate::observe::ClusterRun as _;
 use crate::phases::has_phase;
@@ -31,6 +34,7 @@ use k3sup_rs_runner::Job;
 use k3sup_rs_runner::context::RunContext;
 use k3sup_rs_runner::event::{Event, EventSink};
 use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_core::problem::Problem;
 
 /// The purpose of a survey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,8 +53,8 @@ pub enum SurveyPurpose {
 /// findings.
 pub async fn examine(
     job: Job<'_>,
+    inventory: &Inventory,
     purpose: SurveyPurpose,
-
     sink: &mut dyn EventSink,
 ) -> Result<(ClusterFacts, Vec<Problem>), Failure> {
     let mut run = new_run(job, sink)?;
@@ -92,6 +96,7 @@ pub async fn examine(
             checks::diagnose(&cluster_facts, &inspections, causes, &health)
         }
     };
+    findings.extend(predict_refusals(&mut run, inventory, purpose).await);
     let is_within_limit = |name: &str| run.limit.contains(name);
     findings.retain(|finding| finding.host().is_none_or(is_within_limit));
     // The other checks take the inventory at its word, so their advice could do harm.
@@ -104,6 +109,24 @@ pub async fn examine(
         finding.message = run.context.masker.mask(&finding.message);
     }
     Ok((cluster_facts, findings))
+}
+
+/// Returns what `up` would refuse. For `doctor`, it restarts every node that works.
+async fn predict_refusals(
+    run: &mut Run<'_>,
+    inventory: &Inventory,
+    purpose: SurveyPurpose,
+) -> Vec<Problem> {
+    let is_doctor = purpose == SurveyPurpose::Doctor;
+    let restarts = |host: &HostRun| is_doctor && run.cluster.is_ready(host.name());
+    let intent = Intent {
+        settings: changed_settings(run, inventory),
+        tolerates_unknowns: false,
+        ..Intent::restarting(run, RestartKind::NewSettings, restarts)
+    };
+    // The cluster works as it is, whatever a change of it would meet.
+    let severity = if is_doctor { Severity::Warning } else { Severity::Bad };
+    rules::predict(run, &intent, &[rules::INVENTORY, rules::HOSTS, rules::RESTARTS], severity).await
 }
 
 /// Drops the failed probes of hosts whose firewall `up` is going to open.

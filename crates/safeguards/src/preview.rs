@@ -156,7 +156,7 @@ fn preview_vars(run: &Run<'_>, host: &HostRun, more: BTreeMap<String, Var>) -> V
 
 /// Gives every host assumed facts, with `manager` as its service manager. A host name that the user
 /// supplies is that of `subject`.
-fn assume_facts(run: &mut Run<'_>, subject: &str, manager: &str) {
+pub(crate) fn assume_facts(run: &mut Run<'_>, subject: &str, manager: &str) {
     for host in &mut run.hosts {
         let mut facts = assumed_facts(&host.fleet, manager);
         if host.name() == subject
@@ -239,7 +239,7 @@ fn bad_input(reason: String) -> Failure {
 }
 
 /// The connector of a preview, which reaches no host.
-struct Offline;
+pub(crate) struct Offline;
 
 impl Connector for Offline {
     fn connect<'a>(

@@ -187,12 +187,13 @@ pub(super) fn sources(directory: &str) -> BTreeMap<String, String> {
     files
 }
 
-/// Returns the code of the crates and of the command line, without their tests.
+/// Returns the code of the crates and of the command line, without their tests, and without the rules, whose
+/// tests need no cluster.
 pub(super) fn product() -> BTreeMap<String, String> {
     let files = sources("crates").into_iter().chain(sources("src"));
     let code = |text: &str| text.split("#[cfg(test)]\nmod tests {").next().unwrap().to_owned();
     files
-        .filter(|(file, _)| !file.contains("tests"))
+        .filter(|(file, _)| !file.contains("tests") && !file.starts_with("safeguards/src/rules/"))
         .map(|(file, text)| (file, code(&text)))
         .collect()
 }

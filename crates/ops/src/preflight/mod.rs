@@ -183,7 +183,7 @@ async fn run_checks(
     purpose: SurveyPurpose,
 ) -> Result<(ClusterFacts, Vec<Problem>), Failure> {
     let job = read_only_job(inventory, limit, connector);
-    examine(job, purpose, &mut WarningSink(context)).await
+    examine(job, inventory, purpose, &mut WarningSink(context)).await
 }
 
 /// Returns a job that changes nothing. Its `stamp` is the start time in seconds since the Unix

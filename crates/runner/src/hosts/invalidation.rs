@@ -77,16 +77,7 @@ fn has_known_effects(change: &Change) -> bool {
 /// Returns whether `read` is repeated by rules of its own: facts when they are gathered, and the
 /// state of a node before a safety check.
 fn is_refreshed_on_demand(read: &Read) -> bool {
-    matches!(
-        read,
-        Read::Facts
-            | Read::LoginUmask
-            | Read::Disk { .. }
-            | Read::K3sDisk { .. }
-            | Read::Cluster { .. }
-            | Read::K3sCluster { .. }
-            | Read::K3sTokenHash { .. }
-    )
+    matches!(read, Read::Facts | Read::LoginUmask) || read.is_of_node()
 }
 
 impl HostRun {

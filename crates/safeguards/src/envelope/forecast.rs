@@ -247,12 +247,12 @@ impl Forecast {
 }
 
 /// Returns the file with those settings of an adopted K3s that differ from its own.
-pub(super) fn overrides_path(location: &NodeLocation) -> String {
+pub(crate) fn overrides_path(location: &NodeLocation) -> String {
     format!("{}.d/zz-k3sup-rs.yaml", location.layout.config_file)
 }
 
 /// Returns the settings in a configuration file.
-pub(super) fn settings(text: &[u8]) -> Map<String, Json> {
+pub(crate) fn settings(text: &[u8]) -> Map<String, Json> {
     match yaml::parse_bytes("", text).map(|document| document.root().to_json()) {
         Ok(Json::Object(settings)) => settings,
         _ => Map::new(),
@@ -306,6 +306,7 @@ async fn object_changes(run: &mut Run<'_>, forecast: &mut Forecast) -> Vec<Objec
     let Some(host) = run.hosts.get_mut(index) else { return Vec::new() };
     let mut changes = Vec::new();
     for read in reads {
+        let is_listing = matches!(read, Read::Kubernetes { query: ApiQuery::Applications, .. });
         match host.host_state.peek(&read) {
             Some(ReadResult::Kubernetes(ApiAnswer::Manifests(report))) => {
                 changes.extend_from_slice(&report.changes);
@@ -317,8 +318,16 @@ async fn object_changes(run: &mut Run<'_>, forecast: &mut Forecast) -> Vec<Objec
             Some(ReadResult::Kubernetes(ApiAnswer::Applications(found))) => {
                 forecast.applications = Some(found.clone());
             }
-            // The run may repair the cause of an error before its task asks again.
-            _ => host.invalidate_reads(&[read]),
+            // The task fails with this error, and so applies nothing that was not in the plan.
+            None if forecast.plan.nodes.is_empty() && !is_listing => {}
+            // The work on the nodes may repair the cause before the task asks again.
+            _ => {
+                if let (Some(Err(error)), false) = (host.host_state.answer(&read), is_listing) {
+                    run.context
+                        .warn(format!("cannot check which objects the run changes: {error}"));
+                }
+                host.invalidate_reads(&[read]);
+            }
         }
     }
     changes

@@ -20,6 +20,8 @@ use crate::observe::ClusterRun as _;
 use crate::phases::has_phase;
 use crate::{Phase, Run};
 use k3sup_rs_runner::waiter::Waiter;
+use crate::rules;
+use crate::rules::Intent;
 
 /// A built-in agent stays ready for 20 seconds after the loss of its servers.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(24);
@@ -225,9 +227,9 @@ pub(super) async fn admit(
     }
     envelope.state.lock().observed = observation.clone();
     let (comparison, strangers) = judge(run, envelope, &observation)?;
-    if envelope.spec.identity == IdentityPolicy::Erases {
-        super::missing_disks::before_erasing(run).await?;
-    }
+    let erasure =
+        if envelope.spec.identity == IdentityPolicy::Erases { rules::ERASURE } else { &[] };
+    rules::require(run, &Intent::of(run), &[rules::STATE, erasure]).await?;
     let (history, digest_key) = observation.history();
     let mut others = unfinished::find(run, &history);
     others.retain(|it| match it.spec.resume {

@@ -6,10 +6,11 @@ use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::risk::{Harm, Risk};
 
-use super::consent;
 use super::{Envelope, SafetySnapshot};
 use crate::Run;
 use crate::token::configured_token;
+use crate::rules;
+use k3sup_rs_core::problem::Problem;
 
 /// Returns the ways back to the earlier cluster. They also work once an empty one runs.
 fn ways_back() -> [Remedy; 2] {
@@ -49,7 +50,7 @@ pub(super) async fn check(
             let restore =
                 Remedy::run(&format!("restore {}", earlier.location)).to("bring that cluster back");
             let separate = Remedy::manual("set another `snapshot.s3.folder`").then_again();
-            let mut refusal = Refusal::new(message, restore).or(separate.to("create a new one"));
+            let mut refusal = Problem::new(message, restore).or(separate.to("create a new one"));
             if has_run {
                 refusal = refusal.or(put_back);
             }
@@ -63,10 +64,10 @@ pub(super) async fn check(
         None if !initializes => return refuse_to_move_the_agents(run, envelope),
         None => {
             let message = "no server has the cluster's data any more, so `up` can only create an EMPTY cluster";
-            Refusal::new(message, put_back).or(restore)
+            Problem::new(message, put_back).or(restore)
         }
     };
-    consent::require(run, envelope, Harm::new(Risk::EmptyCluster, refusal.nothing_changed()))
+    rules::enforce(run, [refusal.nothing_changed().accepted_as(Risk::EmptyCluster)])
 }
 
 /// Refuses to join the agents to a cluster that a server has created by itself, at a boot without its data. They would
@@ -93,7 +94,7 @@ fn refuse_to_move_the_agents(run: &Run<'_>, envelope: &Envelope) -> Result<(), F
         strangers.join(", ")
     );
     let [put_back, restore] = ways_back();
-    Err(Refusal::new(message, put_back.or(restore))
+    Err(Problem::new(message, put_back.or(restore))
         .or(Remedy::again_with("--keep-changes").to("join them to the new cluster"))
         .nothing_changed()
         .into())

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | Identify the hosts, and notice unfinished operations | `identify` |
 //! | Compare the inventory with what was applied, and show the plan | `review` |
-//! | Check that the nodes which restart would start again | `restarts` |
+//! | Apply the rules for what the command changes and restarts | `crate::rules` |
 //! | Lock, check that nothing has changed since, save a snapshot, and record the start | `recording` |
 //! | Verify the servers, and compare the applications with the start | `supervisor` |
 //! | Observe the goal, and describe it | `goal` |
@@ -16,25 +16,19 @@
 
 mod agent_settings;
 mod applied;
-mod components;
-mod consent;
-mod forecast;
+pub(crate) mod forecast;
 mod git;
 mod goal;
-mod hazards;
 mod history;
 mod identify;
 mod identity;
 mod inspect;
 mod lost_data;
-mod missing_disks;
 mod observation;
-mod packaged_edits;
 pub(crate) mod progress;
 mod project;
 mod recording;
 mod records;
-mod restarts;
 mod review;
 mod spec;
 mod supervisor;
@@ -60,6 +54,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::risk::Risk;
 pub(crate) use observation::reads;
 use parking_lot::Mutex;
+pub(crate) use review::changed_settings;
 pub use spec::OperationSpec;
 pub use supervisor::{Supervisor, supervise};
 

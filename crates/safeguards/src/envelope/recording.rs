@@ -12,7 +12,6 @@ use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::risk::{Harm, Risk};
 
-use super::consent;
 use super::goal::Goal;
 use super::history::{History, OperationRecord};
 use super::identity::HostIdentity;
@@ -25,6 +24,8 @@ use crate::phases::repair::gets_release;
 use crate::{Phase, Run};
 use k3sup_rs_runner::hosts::host::HostRun;
 use k3sup_rs_runner::operator::owner;
+use crate::rules;
+use k3sup_rs_core::problem::Problem;
 
 /// The number of lines of a plan that the history keeps.
 const CHANGES_MAX: usize = 50;
@@ -89,7 +90,7 @@ pub(super) async fn start(
     if !envelope.is_recorded(run) {
         let spec = envelope.spec;
         if !spec.is_recorded()
-            && matches!(spec.snapshot, SnapshotPolicy::IfPossible | SnapshotPolicy::Required)
+            && matches!(spec.snapshot(), SnapshotPolicy::IfPossible | SnapshotPolicy::Required)
         {
             if is_serving {
                 save_snapshot(run, envelope, snapshot).await?;
@@ -113,10 +114,10 @@ pub(super) async fn start(
         let entry = envelope.entry(run, &state, None);
         // Only the snapshot of the first attempt shows the cluster before any of the changes.
         let spares_first = state.history.attempts(&entry.command_line) < CHANGE_SAFETY_RETENTION;
-        let needs_snapshot = match envelope.spec.snapshot {
+        let needs_snapshot = match envelope.spec.snapshot() {
             SnapshotPolicy::IfPossible | SnapshotPolicy::Required => spares_first,
             SnapshotPolicy::IfDestructive => state.plan.is_destructive,
-            SnapshotPolicy::Never(_) => false,
+            SnapshotPolicy::Never => false,
         };
         (entry, needs_snapshot)
     };
@@ -125,8 +126,8 @@ pub(super) async fn start(
         save_snapshot(run, envelope, snapshot).await?;
     } else if needs_snapshot && upgrades_a_server(run, envelope) {
         let message = "an upgrade cannot be undone, and no snapshot is saved of SQLite or an external datastore";
-        let refusal = Refusal::new(message, Remedy::manual("back up the datastore yourself"));
-        consent::require(run, envelope, Harm::new(Risk::NoSnapshot, refusal.nothing_changed()))?;
+        let refusal = Problem::new(message, Remedy::manual("back up the datastore yourself"));
+        rules::enforce(run, [refusal.nothing_changed().accepted_as(Risk::NoSnapshot)])?;
     }
     {
         let mut state = envelope.state.lock();
@@ -151,13 +152,13 @@ async fn save_snapshot(
 ) -> Result<(), Failure> {
     let Err(failure) = snapshot.save().await else { return Ok(()) };
     let message = format!("no snapshot could be saved first: {}", failure.message);
-    if envelope.spec.snapshot == SnapshotPolicy::IfPossible {
+    if envelope.spec.snapshot() == SnapshotPolicy::IfPossible {
         run.context.warn(message);
         return Ok(());
     }
     let repair = Remedy::manual("remove that cause").then_again();
-    let refusal = Refusal::new(run.context.masker.mask(&message), repair).nothing_changed();
-    consent::require(run, envelope, Harm::new(Risk::NoSnapshot, refusal))
+    let refusal = Problem::new(run.context.masker.mask(&message), repair).nothing_changed();
+    rules::enforce(run, [refusal.accepted_as(Risk::NoSnapshot)])
 }
 
 /// Refuses to carry out a plan that predates another operator's change.

@@ -11,26 +11,28 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::risk::{Harm, Risk};
 use serde_json::json;
 
-use super::applied::{AppliedRecord, Difference, DigestKey, Input, Slip, SlipSearch, Target};
-use super::consent;
+use super::applied::{AppliedRecord, Difference, DigestKey, Input, SlipSearch, Target, mistake};
 use super::forecast::{Forecast, expiring_snapshots, forecast};
 use super::git::Commit;
 use super::history::format_time;
 use super::observation::{Depth, Observation, observe};
 use super::recording::now_unix_s;
 use super::spec::SettingsPolicy;
-use super::{Envelope, agent_settings, hazards, project, restarts};
+use super::{Envelope, agent_settings, project};
 use crate::cluster_variables::complete_cluster_variables;
 use crate::node::settings_of;
 use crate::observe::ClusterRun as _;
 use crate::phases::repair::gets_release;
-use crate::survey::inspection::find_overrides;
 use crate::transaction::{canary, drains};
 use crate::workloads::prepare_workloads;
 use crate::{Phase, Run};
 use k3sup_rs_cluster::change_plan::{ChangePlan, SettingChange, list};
 use k3sup_rs_runner::hosts::host::HostRun;
 use k3sup_rs_runner::operator::owner;
+use crate::rules;
+use crate::rules::Intent;
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_core::problem::Problem;
 
 /// Reviews the inventory. With the `playbook` that applies it, the plan also has nodes and objects.
 pub(super) async fn review(
@@ -41,7 +43,7 @@ pub(super) async fn review(
     if let SettingsPolicy::RecordOne(_) = envelope.spec.settings {
         read_templates(run, envelope).await;
         let key = envelope.state.lock().digest_key.clone();
-        let inputs = capture(run, envelope, &key);
+        let inputs = capture(run, &envelope.inventory, &key);
         envelope.state.lock().inputs = Some(inputs);
     }
     if !envelope.spec.settings.compares() {
@@ -58,8 +60,10 @@ pub(super) async fn review(
             read_templates(run, envelope).await;
             Forecast::default()
         };
-    let mut current =
-        AppliedRecord { commit: Commit::of(&run.fleet.directory), ..capture(run, envelope, &key) };
+    let mut current = AppliedRecord {
+        commit: Commit::of(&run.fleet.directory),
+        ..capture(run, &envelope.inventory, &key)
+    };
     let losses = losses.into_iter().filter(|_| previous.is_none()).collect();
     let previous = previous.unwrap_or_default();
     // Options such as `--drain-timeout` arrive as extra variables, but hold for one command only.
@@ -96,12 +100,18 @@ pub(super) async fn review(
     }
     let mut slips = find_slips(run, &difference, losses, plan.is_destructive, target);
     slips.extend(lost_retention.into_iter().flatten());
-    stop_at_slips(run, envelope, &slips, &previous)?;
-    stop_at_lost_storage(run, envelope, &lost_storage)?;
+    // A slip may be the cause of what the rules would find.
+    rules::enforce(run, summary(slips, &previous))?;
     if playbook.is_some() {
-        let moves = plan.settings.iter().any(|it| it.name == "config.etcd-snapshot-dir");
-        super::missing_disks::check_snapshot_directory(run, installed.is_empty() || moves).await?;
+        let intent = Intent {
+            is_new: installed.is_empty(),
+            applications: applications.clone(),
+            ..Intent::applying(run, &plan)
+        };
+        rules::require(run, &intent, &[rules::INVENTORY, rules::START_FILES, rules::RESTARTS])
+            .await?;
     }
+    rules::enforce(run, stranded_files(&lost_storage))?;
     let (nodes, others): (Vec<_>, Vec<_>) =
         plan.objects.values().flatten().partition(|object| object.starts_with("Node "));
     if !nodes.is_empty() {
@@ -109,24 +119,18 @@ pub(super) async fn review(
     }
     run.policy.transactions.edits_objects = !others.is_empty();
     agent_restarts?;
-    if playbook.is_some() && !envelope.keeps_changes {
-        hazards::check(run, &plan, applications.as_ref()).await?;
-    }
     run.policy.transactions.judges_last =
         !plan.objects.is_empty() && !plan.nodes.contains_key("restart");
     if playbook.is_some() {
-        crate::phases::server_roles::check(run)?;
         crate::phases::quorum::check_rollout(run, &plan.nodes)?;
         check_drains(run, plan.nodes.get("restart").map_or(&[], Vec::as_slice)).await?;
     }
     if let Some(restarting) = plan.nodes.get("restart") {
-        restarts::check(run, envelope, restarting).await?;
-        refuse_overridden_changes(run, restarting).await?;
         let workloads = applications.as_ref().map_or(&[][..], |it| &it.workloads);
         canary::rank_agents(run, restarting, workloads);
     }
     crate::phases::shared_settings::plan(run, &shared_setting_hosts)?;
-    stop_at_older_checkout(run, envelope, &previous, &current, &plan)?;
+    rules::enforce(run, older_checkout(&run.fleet.directory, &previous, &current, &plan))?;
     let mut state = envelope.state.lock();
     (state.inputs, state.plan) = (Some(current), plan);
     state.forecast_applications = applications;
@@ -162,20 +166,11 @@ fn command_of(run: &Run<'_>, name: &str) -> Option<&'static str> {
     describe_setting(name, run.fleet.distribution)?.command
 }
 
-/// Refuses the changes of settings that the `restarting` nodes would not use.
-async fn refuse_overridden_changes(
-    run: &mut Run<'_>,
-    restarting: &[String],
-) -> Result<(), Failure> {
-    let found = find_overrides(run, restarting).await;
-    let lines =
-        found.iter().flat_map(|(host, all)| all.iter().map(move |it| format!("{host}: {it}")));
-    let lines: Vec<String> = lines.collect();
-    if lines.is_empty() {
-        return Ok(());
-    }
-    let remedy = Remedy::manual("delete the setting from that file").then_again();
-    Err(Refusal::new(lines.join("\n"), remedy).nothing_changed().into())
+/// Returns the settings in which `inventory` differs from the one that was last applied to the observed hosts.
+pub(crate) fn changed_settings(run: &Run<'_>, inventory: &Inventory) -> Vec<SettingChange> {
+    let (history, key) = Observation::of(run).history();
+    let Some((previous, key)) = history.applied.zip(key) else { return Vec::new() };
+    Difference::new(&previous, &capture(run, inventory, &key)).settings(run.fleet.distribution)
 }
 
 /// Refuses a plan whose drains cannot complete. Of the `restarting` nodes, those with a new release are drained.
@@ -184,7 +179,7 @@ async fn check_drains(run: &mut Run<'_>, restarting: &[String]) -> Result<(), Fa
         |host: &HostRun| restarting.iter().any(|it| it == host.name()) && gets_release(run, host);
     let hosts = run.hosts.iter().enumerate().filter(|(_, host)| is_drained(host));
     let indices: Vec<usize> = hosts.map(|(index, _)| index).collect();
-    drains::find_obstacles(run, &indices).await;
+    drains::find_obstacles(run, &indices).await?;
     drains::refuse_obstacles(run)
 }
 
@@ -210,16 +205,13 @@ pub(super) async fn find_cause(
     let Some((previous, key)) = history.applied.zip(key) else { return failure };
     let slips = find_slips(
         run,
-        &Difference::new(&previous, &capture(run, envelope, &key)),
+        &Difference::new(&previous, &capture(run, &envelope.inventory, &key)),
         Vec::new(),
         false,
         None,
     );
-    if slips.is_empty() {
-        return failure;
-    }
-    let harm = Harm::new(Risk::Slip, refusal(run, &slips, &previous).nothing_changed());
-    let mut refusal = harm.into_failure();
+    let Some(problem) = summary(slips, &previous) else { return failure };
+    let mut refusal = Failure::from(problem.map_message(|text| run.context.masker.mask(text)));
     refusal.hints.push(format!("as it is, the run would also fail: {}", failure.message));
     refusal.hints.retain(|hint| !failure.hints.contains(hint));
     refusal.hints.extend(failure.hints);
@@ -240,11 +232,11 @@ async fn read_templates(run: &mut Run<'_>, envelope: &Envelope) {
     run.context.is_muted.set(false);
 }
 
-fn capture(run: &Run<'_>, envelope: &Envelope, key: &DigestKey) -> AppliedRecord {
+fn capture(run: &Run<'_>, inventory: &Inventory, key: &DigestKey) -> AppliedRecord {
     let mut hosts = run.hosts_with_vars();
     hosts.retain(|(host, _)| host.role.is_some() && host.facts.is_some() && !host.is_read_only);
     let hosts = hosts.into_iter().map(|(host, vars)| (host.name, vars)).collect();
-    let inputs = read_inputs(&run.context.engine, &envelope.inventory, &hosts).into_iter();
+    let inputs = read_inputs(&run.context.engine, inventory, &hosts).into_iter();
     AppliedRecord {
         by: owner(),
         unix_s: now_unix_s(),
@@ -257,7 +249,7 @@ fn capture(run: &Run<'_>, envelope: &Envelope, key: &DigestKey) -> AppliedRecord
 }
 
 /// Adds the snapshots that a new retention deletes. Returns a slip if nobody has chosen that number.
-async fn add_expiry(run: &mut Run<'_>, plan: &mut ChangePlan) -> Option<Slip> {
+async fn add_expiry(run: &mut Run<'_>, plan: &mut ChangePlan) -> Option<Problem> {
     let names = ["snapshot.retention", "config.etcd-snapshot-retention"];
     let is_retention = |change: &SettingChange| names.contains(&change.name.as_str());
     let is_chosen = plan.settings.iter().any(|it| is_retention(it) && it.after.is_some());
@@ -272,7 +264,7 @@ async fn add_expiry(run: &mut Run<'_>, plan: &mut ChangePlan) -> Option<Slip> {
 }
 
 /// Like [`add_expiry`], for S3.
-fn add_s3_expiry(run: &Run<'_>, plan: &mut ChangePlan) -> Option<Slip> {
+fn add_s3_expiry(run: &Run<'_>, plan: &mut ChangePlan) -> Option<Problem> {
     let names = ["snapshot.s3.retention", "config.etcd-s3-retention"];
     let is_retention = |change: &SettingChange| names.contains(&change.name.as_str());
     let is_chosen = plan.settings.iter().any(|it| is_retention(it) && it.after.is_some());
@@ -288,10 +280,10 @@ fn add_s3_expiry(run: &Run<'_>, plan: &mut ChangePlan) -> Option<Slip> {
 }
 
 /// Gives a retention its `effect`, and returns the slip that its removal would be.
-fn expire(change: &mut SettingChange, effect: String) -> Slip {
+fn expire(change: &mut SettingChange, effect: String) -> Problem {
     let message = format!("`{}` is gone, and the value that applies now {effect}", change.name);
     change.effect = Some(effect);
-    Slip { message, hint: "set the number of snapshots to keep" }
+    mistake(message, "set the number of snapshots to keep")
 }
 
 fn add_effects(run: &Run<'_>, plan: &mut ChangePlan) {
@@ -328,7 +320,7 @@ fn find_slips(
     unrecorded_losses: Vec<String>,
     is_destructive: bool,
     target: Option<Target>,
-) -> BTreeSet<Slip> {
+) -> BTreeSet<Problem> {
     let is_used_by_project = &|name: &str| project::reads_variable(&run.fleet.directory, name);
     SlipSearch {
         difference,
@@ -341,62 +333,34 @@ fn find_slips(
     .find()
 }
 
-fn refusal(run: &Run<'_>, slips: &BTreeSet<Slip>, previous: &AppliedRecord) -> Refusal {
+/// Combines the `slips`, and names the run with which they were found.
+fn summary(slips: BTreeSet<Problem>, previous: &AppliedRecord) -> Option<Problem> {
     let reference = if previous.hosts.is_empty() {
         String::new()
     } else {
         format!(", compared with what {} applied at {}", previous.by, format_time(previous.unix_s))
     };
-    let lines: Vec<&str> = slips.iter().map(|slip| slip.message.as_str()).collect();
-    let message = format!("the inventory seems to have a mistake{reference}\n{}", lines.join("\n"));
-    let hints: BTreeSet<&str> = slips.iter().map(|slip| slip.hint).collect();
-    let mut remedies = hints.into_iter().map(|hint| Remedy::manual(hint).then_again());
-    let first = remedies.next().unwrap_or_else(|| Remedy::manual("correct the inventory"));
-    remedies.fold(Refusal::new(run.context.masker.mask(&message), first), Refusal::or)
+    let heading = format!("the inventory seems to have a mistake{reference}");
+    Some(Problem::merge(slips)?.headed(&heading).nothing_changed())
 }
 
-fn stop_at_slips(
-    run: &Run<'_>,
-    envelope: &Envelope,
-    slips: &BTreeSet<Slip>,
-    previous: &AppliedRecord,
-) -> Result<(), Failure> {
-    if slips.is_empty() {
-        return Ok(());
-    }
-    consent::require(
-        run,
-        envelope,
-        Harm::new(Risk::Slip, refusal(run, slips, previous).nothing_changed()),
-    )
+fn stranded_files(edits: &[String]) -> Option<Problem> {
+    edits.first()?;
+    let problem =
+        Problem::new(edits.join("\n"), Remedy::manual("correct the manifests").then_again());
+    let problem = problem.headed("an application would start without its files");
+    Some(problem.accepted_as(Risk::StrandedData).nothing_changed())
 }
 
-fn stop_at_lost_storage(
-    run: &Run<'_>,
-    envelope: &Envelope,
-    edits: &[String],
-) -> Result<(), Failure> {
-    if edits.is_empty() {
-        return Ok(());
-    }
-    let message = format!("an application would start without its files\n{}", edits.join("\n"));
-    let remedy = Remedy::manual("correct the manifests").then_again();
-    let refusal = Refusal::new(run.context.masker.mask(&message), remedy);
-    consent::require(run, envelope, Harm::new(Risk::StrandedData, refusal.nothing_changed()))
-}
-
-fn stop_at_older_checkout(
-    run: &Run<'_>,
-    envelope: &Envelope,
+fn older_checkout(
+    directory: &str,
     previous: &AppliedRecord,
     current: &AppliedRecord,
     plan: &ChangePlan,
-) -> Result<(), Failure> {
-    let Some(applied) = previous.commit.as_ref().filter(|_| !plan.is_empty()) else {
-        return Ok(());
-    };
+) -> Option<Problem> {
+    let applied = previous.commit.as_ref().filter(|_| !plan.is_empty())?;
     let (subject, update) = match &current.commit {
-        Some(commit) if !commit.is_older_than(applied, &run.fleet.directory) => return Ok(()),
+        Some(commit) if !commit.is_older_than(applied, directory) => return None,
         Some(commit) => (
             format!("this checkout ({commit}) is"),
             "update the checkout, for example with `git pull`",
@@ -412,7 +376,6 @@ fn stop_at_older_checkout(
         format_time(previous.unix_s),
         list(&plan.lines())
     );
-    let update = Remedy::manual(update).then_again();
-    let refusal = Refusal::new(run.context.masker.mask(&message), update);
-    consent::require(run, envelope, Harm::new(Risk::OlderCheckout, refusal.nothing_changed()))
+    let problem = Problem::new(message, Remedy::manual(update).then_again());
+    Some(problem.accepted_as(Risk::OlderCheckout).nothing_changed())
 }

@@ -1,10 +1,8 @@
-//! The policy of every command that changes a cluster.
-//!
-//! No field has a default, and a step that a command omits needs a reason. The table in
-//! `docs/reference/safeguards.md` and the tests of identity are generated from these specifications.
+//! What each command that changes a cluster may do. Its safeguards follow from that.
 
 use k3sup_rs_cluster::safety::SafetyRule;
 
+use self::Effect::{DeletesFiles, DeletesObjects, ReplacesKeys, Revokes, StopsCluster, StopsNodes};
 use super::goal::Goal;
 use super::identity::DiscrepancyKind;
 use crate::{Phase, RestartKind};
@@ -24,19 +22,27 @@ pub struct OperationSpec {
     pub(crate) settings: SettingsPolicy,
     /// The phases that its playbook needs besides [`Phase::MAINTENANCE`].
     pub(crate) needs: &'static [Phase],
-    pub(crate) restarts: RestartPolicy,
-    pub(crate) confirm: Step,
-    pub(crate) snapshot: SnapshotPolicy,
-    /// Whether every server that was ready at the start must be ready at the end.
-    pub(crate) verify: Step,
+    pub(crate) effects: &'static [Effect],
+    pub(crate) restarts: Restarts,
+    /// Whether timers and pipelines run it, so that it must not ask.
+    pub(super) is_unattended: bool,
 }
 
-/// Whether the envelope performs a step.
+/// Something that a command may do, and that running it again would not undo or would repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
-    Always,
-    /// It does not, for this reason.
-    Never(&'static str),
+pub(crate) enum Effect {
+    /// It stops nodes, or a member's service, while the others keep the cluster running.
+    StopsNodes,
+    /// It stops the whole cluster, or takes nodes down for good.
+    StopsCluster,
+    /// It deletes or overwrites objects or members in the store.
+    DeletesObjects,
+    /// It deletes or overwrites data that no snapshot of the store would hold or outlast.
+    DeletesFiles,
+    /// It replaces keys or CAs, which are in the store.
+    ReplacesKeys,
+    /// It makes a token or plain Secrets worthless, which a snapshot would preserve.
+    Revokes,
 }
 
 /// The conflicts between hosts and inventory with which a command can run.
@@ -88,21 +94,17 @@ pub(crate) enum Resume {
     Unneeded,
 }
 
-/// The nodes that a command restarts. It is refused if one of them would not start again from its files.
+/// The nodes that a command restarts as they are, and to which the rules for a restart apply first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RestartPolicy {
+pub(crate) enum Restarts {
+    /// None, or those that a plan names.
+    None,
     /// All targets.
-    Nodes(RestartKind),
+    All(RestartKind),
     /// All targets, if they run K3s. The built-in node makes the change while it runs.
-    K3sNodes(RestartKind),
+    K3s(RestartKind),
     /// The servers, if they run K3s.
     K3sServers(RestartKind),
-    /// The nodes that the plan restarts with new settings.
-    Planned,
-    /// All nodes, at a later boot. The power may fail in any case, so a disk that would not return is only a warning.
-    Outage,
-    /// The envelope checks none, for this reason.
-    Never(&'static str),
 }
 
 /// A path that shows an unfinished operation.
@@ -143,8 +145,8 @@ pub(crate) enum SnapshotPolicy {
     Required,
     /// The same, if the plan deletes objects or installs another release of K3s.
     IfDestructive,
-    /// The envelope saves none, for this reason.
-    Never(&'static str),
+    /// A snapshot would not undo the command.
+    Never,
 }
 
 impl OperationSpec {
@@ -155,7 +157,29 @@ impl OperationSpec {
 
     /// Returns whether the command asks before it changes anything.
     pub fn asks(&self) -> bool {
-        self.confirm == Step::Always
+        !self.effects.is_empty() && !self.is_unattended
+    }
+
+    pub(super) fn snapshot(&self) -> SnapshotPolicy {
+        let may = |effect| self.effects.contains(&effect);
+        match self.restarts {
+            Restarts::All(RestartKind::Outage) => SnapshotPolicy::IfPossible,
+            _ if !may(DeletesObjects) && !may(ReplacesKeys) => SnapshotPolicy::Never,
+            // The command applies the whole inventory, so its plan shows whether it deletes anything.
+            _ if self.settings == SettingsPolicy::Record => SnapshotPolicy::IfDestructive,
+            _ => SnapshotPolicy::Required,
+        }
+    }
+
+    /// Returns whether the command goes on if a check cannot be made. Only one that stops working nodes
+    /// beside running applications does not. The others are repairs, or touch no node.
+    pub(crate) fn tolerates_unknowns(&self) -> bool {
+        !self.effects.contains(&StopsNodes) || self.identity != IdentityPolicy::Exact
+    }
+
+    /// Returns whether every server that was ready at the start must be ready at the end.
+    pub(super) fn verifies_servers(&self) -> bool {
+        self.effects.contains(&StopsNodes)
     }
 
     /// Returns whether the hosts' history lists the command.
@@ -168,16 +192,20 @@ impl OperationSpec {
     }
 }
 
-const STORE_UNCHANGED: SnapshotPolicy = SnapshotPolicy::Never("it leaves the stored data alone");
-const STOPS_NO_NODE: Step = Step::Never("it stops no node");
-const RESTARTS_NO_NODE: RestartPolicy = RestartPolicy::Never("it restarts no node");
-const UP_FOLLOWS: RestartPolicy = RestartPolicy::Never("the `up` that follows writes the files");
-const RESETS_ONE_SERVER: RestartPolicy =
-    RestartPolicy::Never("it checks the server that it resets");
-const DELETES_NOTHING: Step = Step::Never("it deletes nothing");
-const UNATTENDED: Step = Step::Never("scripts run it unattended");
-const WAITS_FOR_NODES: Step = Step::Never("its last play waits for every node");
-const COMPARES_MEMBERS: Step = Step::Never("it compares the members' data instead");
+/// A command that changes nothing for good, and that no conflict or setting concerns.
+const HARMLESS: OperationSpec = OperationSpec {
+    command: "",
+    goal: Goal::Own,
+    identity: IdentityPolicy::Exact,
+    resume: Resume::Unneeded,
+    explains: &[],
+    markers: &[],
+    settings: SettingsPolicy::Ignore,
+    needs: &[],
+    effects: &[],
+    restarts: Restarts::None,
+    is_unattended: false,
+};
 
 const SETS_UP_NODES: &[Phase] = &[
     Phase::ResolveRelease,
@@ -189,13 +217,14 @@ const SETS_UP_NODES: &[Phase] = &[
     Phase::RequireServers,
 ];
 
-/// Defines a constant for each command, and `ALL`, so that the generated tests miss none.
+/// Defines a constant for each command, and `ALL`, so that the generated tests miss none. Each must
+/// state its goal and its effects.
 macro_rules! specifications {
-    ($($name:ident $command:literal { $($field:ident: $value:expr,)* })*) => {
+    ($($name:ident $command:literal { goal: $goal:expr, effects: $effects:expr, $($field:ident: $value:expr,)* })*) => {
         impl OperationSpec {
             $(
                 #[doc = concat!("The policy of `", $command, "`.")]
-                pub const $name: &Self = &Self { command: $command, $($field: $value),* };
+                pub const $name: &Self = &Self { command: $command, goal: $goal, effects: $effects, $($field: $value,)* ..HARMLESS };
             )*
 
             /// All commands that change a cluster.
@@ -207,152 +236,83 @@ macro_rules! specifications {
 specifications! {
     UP "up" {
         goal: Goal::Deployed,
-        identity: IdentityPolicy::Exact,
+        effects: &[StopsNodes, DeletesObjects],
         resume: Resume::RepeatOrUp,
-        explains: &[],
-        markers: &[],
         settings: SettingsPolicy::Record,
         needs: SETS_UP_NODES,
-        restarts: RestartPolicy::Planned,
-        confirm: UNATTENDED,
-        snapshot: SnapshotPolicy::IfDestructive,
-        verify: WAITS_FOR_NODES,
+        is_unattended: true,
     }
     JOIN "join" {
-        goal: Goal::Own("the node is ready"),
+        // The node is ready.
+        goal: Goal::Own,
+        effects: &[],
         identity: IdentityPolicy::GeneratedInventory,
-        resume: Resume::Unneeded,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
         needs: SETS_UP_NODES,
-        restarts: RESTARTS_NO_NODE,
-        confirm: UNATTENDED,
-        snapshot: SnapshotPolicy::Never("it only adds a node"),
-        verify: WAITS_FOR_NODES,
     }
     UPGRADE "upgrade" {
         goal: Goal::Upgraded,
-        identity: IdentityPolicy::Exact,
+        effects: &[StopsNodes],
         resume: Resume::RepeatOrUp,
-        explains: &[],
         markers: &[Marker::Binary(".upgrading")],
-        settings: SettingsPolicy::Ignore,
         needs: &[Phase::ResolveRelease],
-        restarts: RestartPolicy::Nodes(RestartKind::NewBinary),
-        confirm: Step::Always,
-        snapshot: SnapshotPolicy::Never("it needs `pre-upgrade`, which is never deleted"),
-        verify: Step::Always,
+        restarts: Restarts::All(RestartKind::NewBinary),
     }
     RESTART "restart" {
         goal: Goal::Working("Restarted"),
-        identity: IdentityPolicy::Exact,
+        effects: &[StopsNodes],
         resume: Resume::Continue(&[]),
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
         needs: &[Phase::RequireServers, Phase::RequireAddresses],
-        restarts: RestartPolicy::Nodes(RestartKind::Service),
-        confirm: Step::Always,
-        snapshot: STORE_UNCHANGED,
-        verify: Step::Always,
+        restarts: Restarts::All(RestartKind::Service),
     }
     REBOOT "reboot" {
         goal: Goal::Working("Rebooted"),
-        identity: IdentityPolicy::Exact,
+        effects: &[StopsNodes],
         resume: Resume::Continue(&["--all"]),
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
         // Unlike a restart, a reboot may give a host its address back.
         needs: &[Phase::RequireServers],
-        restarts: RestartPolicy::Nodes(RestartKind::Reboot),
-        confirm: Step::Always,
-        snapshot: STORE_UNCHANGED,
-        verify: Step::Always,
+        restarts: Restarts::All(RestartKind::Reboot),
     }
     OS_UPGRADE "os upgrade" {
         goal: Goal::Working("Upgraded the packages, and rebooted"),
-        identity: IdentityPolicy::Exact,
+        effects: &[StopsNodes],
         resume: Resume::Repeat,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
-        needs: &[],
-        restarts: RestartPolicy::Nodes(RestartKind::Reboot),
-        confirm: Step::Always,
-        snapshot: STORE_UNCHANGED,
-        verify: Step::Always,
+        restarts: Restarts::All(RestartKind::Reboot),
     }
     STOP "stop" {
-        goal: Goal::Own("the services have stopped, and no container runs"),
-        identity: IdentityPolicy::Exact,
-        resume: Resume::Unneeded,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
-        needs: &[],
-        restarts: RestartPolicy::Outage,
-        confirm: Step::Always,
-        snapshot: SnapshotPolicy::IfPossible,
-        verify: Step::Never("it stops all nodes"),
+        // The services have stopped, and no container runs.
+        goal: Goal::Own,
+        effects: &[StopsCluster],
+        restarts: Restarts::All(RestartKind::Outage),
     }
     START "start" {
         goal: Goal::Started,
-        identity: IdentityPolicy::Exact,
-        resume: Resume::Unneeded,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
-        needs: &[],
-        restarts: RESTARTS_NO_NODE,
-        confirm: UNATTENDED,
-        snapshot: STORE_UNCHANGED,
-        verify: WAITS_FOR_NODES,
+        effects: &[],
     }
     REMOVE "remove" {
         goal: Goal::Removed,
-        identity: IdentityPolicy::Exact,
+        effects: &[StopsNodes, DeletesObjects],
         resume: Resume::RepeatOrUp,
-        explains: &[],
-        markers: &[],
         settings: SettingsPolicy::Review,
         // `up` follows, which must not find bad input once the node has left.
         needs: &[Phase::ReadWorkloads],
-        restarts: UP_FOLLOWS,
-        confirm: Step::Always,
-        snapshot: SnapshotPolicy::Required,
-        verify: Step::Always,
     }
     REPLACE "replace" {
         goal: Goal::Replaced,
-        identity: IdentityPolicy::Exact,
+        effects: &[StopsNodes, DeletesObjects],
         resume: Resume::RepeatOrUp,
-        explains: &[],
-        markers: &[],
         settings: SettingsPolicy::Review,
         needs: &[Phase::ReadWorkloads],
-        restarts: UP_FOLLOWS,
-        confirm: Step::Always,
-        snapshot: SnapshotPolicy::Required,
-        verify: Step::Always,
     }
     ROTATE_CERTIFICATES "certificate rotate" {
         goal: Goal::Recertified,
-        identity: IdentityPolicy::Exact,
+        effects: &[StopsNodes],
         resume: Resume::Repeat,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
-        needs: &[],
-        restarts: RestartPolicy::K3sNodes(RestartKind::NewCertificates),
-        confirm: UNATTENDED,
-        snapshot: STORE_UNCHANGED,
-        verify: Step::Always,
+        restarts: Restarts::K3s(RestartKind::NewCertificates),
+        is_unattended: true,
     }
     ROTATE_CA "certificate rotate-ca" {
         goal: Goal::Working("Updated the CAs of"),
-        identity: IdentityPolicy::Exact,
+        effects: &[StopsNodes, ReplacesKeys],
         resume: Resume::Repeat,
         // The CA identifies a cluster of K3s, and the advice for two clusters is to erase one.
         explains: &[SafetyRule::TwoClusters, SafetyRule::DifferentCa],
@@ -362,219 +322,110 @@ specifications! {
             Marker::Data("server/tls/last-stage"),
             Marker::Data("server/k3sup-next-ca"),
         ],
-        settings: SettingsPolicy::Ignore,
         needs: &[Phase::RequireAllNodes],
-        restarts: RestartPolicy::K3sNodes(RestartKind::Service),
-        confirm: Step::Always,
-        snapshot: SnapshotPolicy::Required,
-        verify: Step::Always,
+        restarts: Restarts::K3s(RestartKind::Service),
     }
     ENCRYPT_SECRETS "secrets-encrypt enable" {
-        goal: Goal::Own("the datastore holds no Secret in plain text"),
-        identity: IdentityPolicy::Exact,
+        // The datastore holds no Secret in plain text.
+        goal: Goal::Own,
+        effects: &[StopsNodes, Revokes],
         resume: Resume::Repeat,
-        explains: &[],
-        markers: &[],
         settings: SettingsPolicy::RecordOne("config.secrets-encryption"),
-        needs: &[],
-        restarts: RestartPolicy::K3sServers(RestartKind::Service),
-        confirm: Step::Always,
-        snapshot: SnapshotPolicy::Never("it would hold the Secrets in plain text"),
-        verify: Step::Always,
+        restarts: Restarts::K3sServers(RestartKind::Service),
     }
     ROTATE_KEYS "secrets-encrypt rotate-keys" {
         goal: Goal::Working("Rotated the keys of"),
-        identity: IdentityPolicy::Exact,
+        effects: &[StopsNodes, ReplacesKeys],
         resume: Resume::Repeat,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
-        needs: &[],
-        restarts: RestartPolicy::K3sServers(RestartKind::Service),
-        confirm: Step::Always,
-        snapshot: SnapshotPolicy::Required,
-        verify: Step::Always,
+        restarts: Restarts::K3sServers(RestartKind::Service),
     }
     ROTATE_TOKEN "token rotate" {
         goal: Goal::Revoked,
-        identity: IdentityPolicy::Exact,
+        effects: &[StopsNodes, Revokes],
         resume: Resume::RepeatOrUp,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
-        needs: &[],
-        restarts: RestartPolicy::K3sNodes(RestartKind::NewToken),
-        confirm: Step::Always,
-        snapshot: SnapshotPolicy::Never("the revoked token would open it"),
-        verify: Step::Always,
+        restarts: Restarts::K3s(RestartKind::NewToken),
     }
     RESTORE "restore" {
         goal: Goal::Restored("Restored the cluster"),
+        effects: &[StopsCluster, DeletesFiles],
         identity: IdentityPolicy::NewMembers,
         resume: Resume::Fence,
-        explains: &[],
-        markers: &[],
         settings: SettingsPolicy::Review,
         needs: &[Phase::ResolveRelease, Phase::RequireToken, Phase::ReadWorkloads],
-        restarts: RESETS_ONE_SERVER,
-        confirm: Step::Always,
-        snapshot: SnapshotPolicy::Never("it saves `before-restore` just before it stops the servers"),
-        verify: COMPARES_MEMBERS,
     }
     RECOVER "recover" {
         goal: Goal::Restored("Recovered the cluster"),
+        effects: &[StopsCluster, DeletesFiles],
         identity: IdentityPolicy::NewMembers,
         resume: Resume::Fence,
-        explains: &[],
-        markers: &[],
         settings: SettingsPolicy::Review,
         needs: &[Phase::ResolveRelease, Phase::RequireToken, Phase::ReadWorkloads],
-        restarts: RESETS_ONE_SERVER,
-        confirm: Step::Always,
-        snapshot: SnapshotPolicy::Never("there is no quorum, and the old data is kept"),
-        verify: COMPARES_MEMBERS,
     }
     RESTORE_NAMESPACE "restore --namespace" {
-        goal: Goal::Own("the API has accepted each object"),
+        // The API has accepted each object.
+        goal: Goal::Own,
+        effects: &[DeletesObjects],
         identity: IdentityPolicy::SameCluster,
         resume: Resume::Repeat,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
-        needs: &[],
-        restarts: RESTARTS_NO_NODE,
-        confirm: Step::Always,
-        snapshot: SnapshotPolicy::Required,
-        verify: STOPS_NO_NODE,
     }
     DEFRAG "defrag" {
-        goal: Goal::Own("each member reports its new size"),
+        // Each member reports its new size.
+        goal: Goal::Own,
+        effects: &[StopsNodes],
         identity: IdentityPolicy::SameCluster,
-        resume: Resume::Unneeded,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
-        needs: &[],
-        restarts: RESTARTS_NO_NODE,
-        confirm: Step::Always,
-        snapshot: SnapshotPolicy::Never("the disk may be full, and no key changes"),
-        verify: Step::Always,
     }
     VERIFY "verify" {
-        goal: Goal::Own("no acknowledged write is lost"),
-        identity: IdentityPolicy::Exact,
+        // No acknowledged write is lost.
+        goal: Goal::Own,
+        effects: &[StopsCluster],
         resume: Resume::RepeatOrUp,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
-        needs: &[],
-        restarts: RestartPolicy::Never("it tests whether nodes start again"),
-        confirm: Step::Always,
-        snapshot: SnapshotPolicy::Never("it writes only keys of its own"),
-        verify: COMPARES_MEMBERS,
     }
     RESET "reset" {
-        goal: Goal::Own("the services have stopped, and their files are deleted"),
+        // The services have stopped, and their files are deleted.
+        goal: Goal::Own,
+        effects: &[StopsCluster, DeletesFiles],
         identity: IdentityPolicy::Erases,
         resume: Resume::RepeatOrUp,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
-        needs: &[],
-        restarts: RESTARTS_NO_NODE,
-        confirm: Step::Always,
-        snapshot: SnapshotPolicy::Never("it would be erased with its server"),
-        verify: Step::Never("it stops nodes for good"),
     }
     SAVE_SNAPSHOT "snapshot save" {
-        goal: Goal::Own("the server reports the saved file"),
+        // The server reports the saved file.
+        goal: Goal::Own,
+        effects: &[],
         identity: IdentityPolicy::SameCluster,
-        resume: Resume::Unneeded,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
-        needs: &[],
-        restarts: RESTARTS_NO_NODE,
-        confirm: DELETES_NOTHING,
-        snapshot: STORE_UNCHANGED,
-        verify: STOPS_NO_NODE,
     }
     PUSH_SNAPSHOT "snapshot push" {
-        goal: Goal::Own("the destination has accepted the file"),
+        // The destination has accepted the file.
+        goal: Goal::Own,
+        effects: &[],
         identity: IdentityPolicy::SameCluster,
-        resume: Resume::Unneeded,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
-        needs: &[],
-        restarts: RESTARTS_NO_NODE,
-        confirm: DELETES_NOTHING,
-        snapshot: STORE_UNCHANGED,
-        verify: STOPS_NO_NODE,
     }
     REMOVE_SNAPSHOTS "snapshot rm" {
-        goal: Goal::Own("each location has confirmed the deletion"),
+        // Each location has confirmed the deletion.
+        goal: Goal::Own,
+        effects: &[DeletesFiles],
         identity: IdentityPolicy::SameCluster,
-        resume: Resume::Unneeded,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
-        needs: &[],
-        restarts: RESTARTS_NO_NODE,
-        confirm: Step::Always,
-        snapshot: STORE_UNCHANGED,
-        verify: STOPS_NO_NODE,
     }
     PRUNE_SNAPSHOTS "snapshot prune" {
-        goal: Goal::Own("each location has confirmed the deletion"),
+        // Each location has confirmed the deletion.
+        goal: Goal::Own,
+        effects: &[DeletesFiles],
         identity: IdentityPolicy::SameCluster,
-        resume: Resume::Unneeded,
-        explains: &[],
-        markers: &[],
         settings: SettingsPolicy::Review,
-        needs: &[],
-        restarts: RESTARTS_NO_NODE,
-        confirm: Step::Always,
-        snapshot: STORE_UNCHANGED,
-        verify: STOPS_NO_NODE,
     }
     BACK_UP_VOLUMES "volume backup" {
-        goal: Goal::Own("restic reports a complete backup of each volume"),
-        identity: IdentityPolicy::Exact,
-        resume: Resume::Unneeded,
-        explains: &[],
-        markers: &[],
+        // restic reports a complete backup of each volume.
+        goal: Goal::Own,
+        effects: &[],
         settings: SettingsPolicy::Review,
-        needs: &[],
-        restarts: RESTARTS_NO_NODE,
-        confirm: UNATTENDED,
-        snapshot: STORE_UNCHANGED,
-        verify: STOPS_NO_NODE,
     }
     RESTORE_VOLUME "volume restore" {
-        goal: Goal::Own("restic has verified the restored files"),
-        identity: IdentityPolicy::Exact,
-        resume: Resume::Unneeded,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
-        needs: &[],
-        restarts: RESTARTS_NO_NODE,
-        confirm: Step::Always,
-        snapshot: STORE_UNCHANGED,
-        verify: STOPS_NO_NODE,
+        // restic has verified the restored files.
+        goal: Goal::Own,
+        effects: &[DeletesFiles],
     }
     FIX_HOSTS "preflight --fix" {
-        goal: Goal::Own("the checks run again"),
-        identity: IdentityPolicy::Exact,
-        resume: Resume::Unneeded,
-        explains: &[],
-        markers: &[],
-        settings: SettingsPolicy::Ignore,
-        needs: &[],
-        restarts: RESTARTS_NO_NODE,
-        confirm: Step::Always,
-        snapshot: STORE_UNCHANGED,
-        verify: STOPS_NO_NODE,
+        // The checks run again.
+        goal: Goal::Own,
+        effects: &[DeletesFiles],
     }
 }

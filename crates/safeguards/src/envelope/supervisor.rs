@@ -9,8 +9,8 @@ use tokio::sync::Mutex;
 
 use super::goal::nodes::{self, Start};
 use super::observation::{Depth, Observation, observe};
-use super::spec::{IdentityPolicy, Step};
-use super::{Envelope, Participation, SafetySnapshot, identify, recording, restarts, review};
+use super::spec::{IdentityPolicy, OperationSpec, Restarts};
+use super::{Envelope, Participation, SafetySnapshot, identify, recording, review};
 use crate::Run;
 use crate::observe::ClusterRun as _;
 use crate::policy::new_run;
@@ -23,6 +23,9 @@ use k3sup_rs_runner::hosts::host::HostRun;
 use k3sup_rs_runner::hosts::lock::holder_id;
 use k3sup_rs_runner::hosts::lock_renewal::{RENEWAL_INTERVAL, while_renewing};
 use k3sup_rs_runner::waiter::Waiter;
+use k3sup_rs_cluster::layout::Distribution;
+use crate::rules;
+use crate::rules::Intent;
 
 /// The time in which the servers must be ready after the command.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -87,7 +90,7 @@ impl<'a> Supervision<'a> {
             let discrepancies = identify::admit(&mut run, envelope).await?;
             identify::warn_of_missed_nodes(&run, envelope, &discrepancies);
             review::review(&mut run, envelope, None).await?;
-            let restarts = restarts::check(&mut run, envelope, &[]).await;
+            let restarts = check_restarts(&mut run, envelope.spec).await;
             let start = Start::of(&run, envelope.spec.goal);
             // The host of a node that leaves may be erased or exchanged, so each step locks it.
             run.hosts.retain(|host| {
@@ -114,7 +117,7 @@ impl<'a> Supervision<'a> {
             if has_changed {
                 renew_locks(&mut run).await;
             }
-            if result.is_ok() && has_changed && envelope.spec.verify == Step::Always {
+            if result.is_ok() && has_changed && envelope.spec.verifies_servers() {
                 result = verify(&mut run, &were_ready).await;
             }
             let before = envelope.state.lock().applications.take();
@@ -156,8 +159,7 @@ impl Supervisor for Supervision<'_> {
     }
 
     fn check_restarts(&self) -> Result<(), Failure> {
-        let Err(Failure { code, message, hints, .. }) = &self.restarts else { return Ok(()) };
-        Err(Failure { hints: hints.clone(), ..Failure::new(*code, message.clone()) })
+        self.restarts.clone()
     }
 
     fn begin(&self) -> LocalBoxFuture<'_, Result<(), Failure>> {
@@ -165,6 +167,18 @@ impl Supervisor for Supervision<'_> {
             recording::start(&mut *self.run.lock().await, self.envelope, self.snapshot).await
         })
     }
+}
+
+/// Applies the rules for the nodes that the command restarts.
+async fn check_restarts(run: &mut Run<'_>, spec: &OperationSpec) -> Result<(), Failure> {
+    let is_k3s = run.fleet.distribution == Distribution::K3s;
+    let intent = match spec.restarts {
+        Restarts::All(kind) => Intent::restarting(run, kind, |_| true),
+        Restarts::K3s(kind) if is_k3s => Intent::restarting(run, kind, |_| true),
+        Restarts::K3sServers(kind) if is_k3s => Intent::restarting(run, kind, HostRun::is_server),
+        Restarts::K3s(_) | Restarts::K3sServers(_) | Restarts::None => return Ok(()),
+    };
+    rules::require(run, &intent, &[rules::START_FILES, rules::RESTARTS]).await
 }
 
 fn ready_servers(run: &Run<'_>) -> Vec<String> {

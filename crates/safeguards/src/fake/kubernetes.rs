@@ -4,11 +4,19 @@ use k3sup_rs_cluster::health::{Applications, ClusterObjects};
 use k3sup_rs_cluster::protocol::{
     ApiAnswer, ApiBody, ApiError, ApiQuery, Change, MaintenancePlan, ManifestReport, ReadResult,
 };
+use k3sup_rs_cluster::protocol::DrainObstacles;
 
 fn answer(query: &ApiQuery) -> ReadResult {
     ReadResult::Kubernetes(match query {
         ApiQuery::SandboxFailures => return ReadResult::Names(None),
         ApiQuery::NodesReady(_) => return ReadResult::Ready(Ok(())),
+        ApiQuery::ReadyMovablePods(_) => return ReadResult::Names(Some(Vec::new())),
+        ApiQuery::Readmission(_) => ApiAnswer::PodRejections(Vec::new()),
+        ApiQuery::NodeEffects(_) => ApiAnswer::NodeEffects(Vec::new()),
+        ApiQuery::DrainObstacles(_) => ApiAnswer::DrainObstacles(DrainObstacles::default()),
+        ApiQuery::Get(path) if path == "/readyz" => {
+            ApiAnswer::Response(Ok(ApiBody("ok".to_owned())))
+        }
         ApiQuery::Get(path) => ApiAnswer::Response(Err(ApiError {
             reason: Some("NotFound".to_owned()),
             message: path.clone(),

@@ -21,9 +21,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, Facts, FileContent, HostError, HostErrorKind, HostHttpResponse, Inode,
-    LogPage, Nic, Output, PackageAction, PackageFacts, PathFacts, PathKind, Read, ReadResult,
-    ServiceAction, ServiceFacts, StorePage, StoredSecrets,
+    ApiQuery, Change, ChangeResult, Facts, FileContent, HostError, HostErrorKind, HostHttpResponse,
+    Inode, LogPage, Nic, Output, PackageAction, PackageFacts, PathFacts, PathKind, Read,
+    ReadResult, ServiceAction, ServiceFacts, StorePage, StoredSecrets,
 };
 use k3sup_rs_ssh::{RemoteError, Session};
 pub(super) use node::FakeDisk;
@@ -81,6 +81,10 @@ pub(super) struct FakeWorld {
     pub(super) changes: u32,
     /// Whether stopping a server ever made a cluster lose its quorum.
     pub(super) quorum_lost: bool,
+    /// The kinds of reads so far, by their [`kind_of_read`].
+    pub(super) reads: BTreeSet<String>,
+    /// The kind of read that fails with [`INJECTED`], on all hosts.
+    pub(super) failing_read: Option<String>,
     /// Every command that was run, with its host.
     pub(super) ran: Vec<(String, Vec<String>)>,
     /// The exit status and output of commands, keyed by program name.
@@ -441,6 +445,28 @@ impl FakeWorld {
     }
 }
 
+/// The message of [`FakeWorld::failing_read`].
+pub(super) const INJECTED: &str = "injected fault";
+
+/// Names `read` in the same way on all hosts and in all runs.
+fn kind_of_read(host: &str, read: &Read) -> String {
+    let variant = |text: String| {
+        text.split(|letter: char| !letter.is_alphanumeric()).next().unwrap().to_owned()
+    };
+    let detail = match read {
+        Read::Kubernetes { query: ApiQuery::Get(path), .. } => path.replace(host, ""),
+        Read::Kubernetes { query, .. } => variant(format!("{query:?}")),
+        Read::Measure(request) => variant(format!("{request:?}")),
+        Read::File { path, .. } | Read::Path { path, .. } | Read::Directory { path }
+            if !path.starts_with("/tmp") =>
+        {
+            path.replace(&root(host), "")
+        }
+        _ => String::new(),
+    };
+    format!("{} {detail}", variant(format!("{read:?}")))
+}
+
 fn root(name: &str) -> String {
     format!("/lab/{name}")
 }
@@ -546,12 +572,22 @@ impl Session for FakeSession {
         reads: Vec<Read>,
     ) -> BoxFuture<'_, Result<Vec<Result<ReadResult, HostError>>, RemoteError>> {
         self.round_trips += 1;
-        let world = self.world.lock();
+        let mut world = self.world.lock();
         let dead = self.cut || world.changes_left == Some(0) || world.hosts[&self.name].unreachable;
         let answers = if dead {
             Err(unreachable_error("connection lost"))
         } else {
-            Ok(reads.iter().map(|read| Ok(world.read(&self.name, read))).collect())
+            let answer = |read| {
+                let kind = kind_of_read(&self.name, read);
+                let fails = world.failing_read.as_ref() == Some(&kind);
+                world.reads.insert(kind);
+                if fails {
+                    Err(HostError::other(INJECTED))
+                } else {
+                    Ok(world.read(&self.name, read))
+                }
+            };
+            Ok(reads.iter().map(answer).collect())
         };
         Box::pin(async move { answers })
     }

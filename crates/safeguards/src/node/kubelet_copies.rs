@@ -83,7 +83,7 @@ pub(super) async fn move_aside(
         let (path, backup) = (path(name), format!("{parent}/{name}.previous"));
         let origin = origin.get_or_insert_with(|| {
             let installed = ComponentSettings::new(&json!(k3s.settings), KUBELET);
-            let sources = [installed, kubelet_settings(context, host)].map(|it| it.value(argument));
+            let sources = [installed, kubelet_settings(host)].map(|it| it.value(argument));
             Origin::of(&sources, facts.is_some())
         });
         if changes.iter().any(|change| creates(change, &path)) {

@@ -7,16 +7,13 @@
 pub(crate) mod addresses;
 pub(crate) mod api_servers;
 pub(crate) mod bootstrap;
-mod cluster_dns;
 mod demand;
-mod eviction;
 pub(crate) mod jobs;
 pub(crate) mod outages;
 pub(crate) mod quorum;
 pub(crate) mod repair;
 pub(crate) mod rolling;
 pub(crate) mod serial_restart;
-pub(crate) mod server_roles;
 pub(crate) mod servers;
 pub(crate) mod shared_settings;
 pub(crate) mod virtual_ip;
@@ -31,11 +28,8 @@ use k3sup_rs_core::error::Failure;
 
 use self::addresses::check_addresses;
 use self::bootstrap::{check_bootstrap, plan_bootstrap};
-use self::cluster_dns::warn_about_cluster_dns;
 use self::demand::{phases_of_playbook, phases_of_step};
-use self::eviction::check_eviction_thresholds;
-use self::outages::files::refuse_missing_files;
-use self::outages::{Requirement, RestartKind, require};
+use self::outages::{Requirement, require};
 use self::servers::check_fences;
 use self::virtual_ip::check_virtual_ip;
 use crate::Run;
@@ -46,6 +40,8 @@ use crate::preview::config_check::check_planned_configuration;
 use crate::token::{choose_token, mask_tokens};
 use crate::workloads::{plan_rollout, prepare_workloads};
 use k3sup_rs_runner::variables::vars::PlayVars;
+use crate::rules;
+use crate::rules::Intent;
 
 /// A step that reads or checks the cluster before a playbook runs. No phase changes a host. They
 /// run in the order of this list.
@@ -79,8 +75,6 @@ pub enum Phase {
     RequireAddresses,
     /// Refuses to continue while a node is down.
     RequireAllNodes,
-    /// Refuses to restart working nodes that lack a file with which they start.
-    RequireFiles,
 }
 
 impl Phase {
@@ -200,12 +194,10 @@ async fn run_phase(run: &mut Run<'_>, phase: Phase, playbook: &Playbook) -> Resu
         Phase::RequireServers => require(run, Requirement::ServersForTargets).await?,
         Phase::RequireAddresses => require(run, Requirement::Addresses).await?,
         Phase::RequireAllNodes => require(run, Requirement::AllNodes).await?,
-        Phase::RequireFiles => refuse_missing_files(run, RestartKind::Service, |_| true).await?,
         Phase::Preflight => {
-            warn_about_cluster_dns(run);
             check_virtual_ip(run).await?;
             if !run.context.options.skip_preflight {
-                check_eviction_thresholds(run).await?;
+                rules::require(run, &Intent::of(run), &[rules::HOSTS]).await?;
                 preflight(run).await?;
             }
         }
@@ -231,6 +223,6 @@ fn hash_release_files(run: &Run<'_>) {
 }
 
 /// Returns a playbook with which hosts are observed without reading anything for tasks.
-fn no_plays() -> Playbook {
+pub(crate) fn no_plays() -> Playbook {
     Playbook { file: String::new(), plays: Vec::new() }
 }

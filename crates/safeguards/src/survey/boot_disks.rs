@@ -67,7 +67,7 @@ pub(super) fn run_with_functions(
 }
 
 /// Returns a mount that would hold `directory`, also through a link, but is missing.
-pub(super) fn missing_above(
+pub(crate) fn missing_above(
     directory: &str,
     reader: &mut Reader<'_>,
 ) -> Result<Option<DeclaredMount>, ReadError> {

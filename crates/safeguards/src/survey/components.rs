@@ -11,15 +11,6 @@ use crate::node::settings_of;
 /// The key of the kubelet's arguments in `config`.
 pub(crate) const KUBELET: &str = "kubelet-arg";
 
-/// Returns the host's `config` and `kubelet_config`, unless they cannot be evaluated.
-pub(crate) fn inventory_settings(
-    context: &RunContext<'_>,
-    host: &HostRun,
-) -> Option<(Map<String, Json>, Json)> {
-    let both = Json::from("{{ [config | default({}, true), kubelet_config | default({}, true)] }}");
-    serde_json::from_value(context.engine.evaluate(&both, &host.fleet.vars).ok()?.value).ok()
-}
-
 /// Returns the paths that the inventory variable `files` writes on the host, separated by spaces.
 pub(crate) fn file_destinations(host: &HostRun) -> String {
     let files = settings_of(host).files();
@@ -41,12 +32,9 @@ pub(crate) fn is_copied(source: &str) -> bool {
     source.starts_with('/') && !source.contains("/agent/etc/kubelet.conf.d")
 }
 
-/// Returns the settings of the host's kubelet. It has none if they cannot be evaluated.
-pub(crate) fn kubelet_settings(context: &RunContext<'_>, host: &HostRun) -> ComponentSettings {
-    // Most hosts of a large inventory have neither variable.
-    let is_set =
-        ["config", "kubelet_config"].into_iter().any(|it| host.fleet.vars.get(it).is_some());
-    let settings = is_set.then(|| inventory_settings(context, host)).flatten();
-    let (config, file) = settings.unwrap_or_default();
-    ComponentSettings::new(&Json::Object(config), KUBELET).with_file(file)
+/// Returns the settings of the host's kubelet.
+pub(crate) fn kubelet_settings(host: &HostRun) -> ComponentSettings {
+    let settings = settings_of(host);
+    ComponentSettings::new(&Json::Object(settings.config()), KUBELET)
+        .with_file(Json::Object(settings.kubelet_config()))
 }

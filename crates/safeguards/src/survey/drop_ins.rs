@@ -130,7 +130,7 @@ pub(super) fn overrides(
 }
 
 /// Describes each setting that the run changes on `host`, and to which something on the host gives another value.
-pub(super) fn overridden_changes(
+pub(crate) fn overridden_changes(
     run: &Run<'_>,
     host: &HostRun,
     layout: &Layout,

@@ -61,24 +61,6 @@ pub(crate) async fn inspect_hosts(run: &mut Run<'_>, depths: &[SurveyDepth]) -> 
     read_until_known(run, inspect).await
 }
 
-/// Describes the settings of the inventory that a local file replaces, for each of the hosts `names`.
-/// On an adopted host, the inventory's settings are in the last file.
-pub(crate) async fn find_overrides(
-    run: &mut Run<'_>,
-    names: &[String],
-) -> BTreeMap<String, Vec<String>> {
-    let inspect = |run: &Run<'_>,
-                   index: usize,
-                   location: &NodeLocation,
-                   reader: &mut Reader<'_>| {
-        let host = run.hosts.get(index).filter(|host| names.iter().any(|it| it == host.name()))?;
-        let adopted =
-            external_installation(run.fleet.distribution, host.fleet.role?, host.facts()?);
-        adopted.is_none().then(|| drop_ins::overridden_changes(run, host, &location.layout, reader))
-    };
-    read_until_known(run, inspect).await
-}
-
 /// Returns the drop-ins that the user has edited on the host `name` since its node started.
 pub(crate) async fn find_untried_drop_ins(
     run: &mut Run<'_>,
@@ -92,38 +74,9 @@ pub(crate) async fn find_untried_drop_ins(
     read_until_known(run, inspect).await.into_values().flatten().collect()
 }
 
-/// Returns the disks of each node that the next boot would not mount.
-pub(crate) async fn find_hand_mounts(run: &mut Run<'_>) -> BTreeMap<String, Vec<String>> {
-    let inspect =
-        |run: &Run<'_>, index: usize, location: &NodeLocation, reader: &mut Reader<'_>| {
-            let is_real = run.hosts.get(index)?.lab_root().is_empty();
-            is_real.then(|| used_mounts::mounted_by_hand(&location.layout, reader))
-        };
-    read_until_known(run, inspect).await
-}
-
-/// Returns, for each targeted node, the declared disk of its `directory` that is not mounted.
-pub(crate) async fn find_missing_disks(
-    run: &mut Run<'_>,
-    directory: impl Fn(&HostRun, &Layout) -> Option<String>,
-) -> BTreeMap<String, Result<DeclaredMount, ReadError>> {
-    let inspect =
-        |run: &Run<'_>, index: usize, location: &NodeLocation, reader: &mut Reader<'_>| {
-            let host =
-                run.hosts.get(index).filter(|it| it.lab_root().is_empty() && !it.observe_only)?;
-            boot_disks::missing_above(&directory(host, &location.layout)?, reader).transpose()
-        };
-    read_until_known(run, inspect).await
-}
-
 /// Returns the directory of the store, which may have a disk of its own below the data directory.
 pub(crate) fn store_directory(layout: &Layout) -> String {
     format!("{}/server/db/etcd", layout.data_dir)
-}
-
-/// Returns the directory in which the inventory tells a server to save its snapshots.
-pub(crate) fn snapshot_directory(host: &HostRun) -> Option<String> {
-    settings_of(host).etcd_snapshot_dir().filter(|_| host.is_server())
 }
 
 /// Calls `inspect` with the index of each reachable host, and again after each round of its reads.
@@ -160,7 +113,7 @@ async fn read_until_known<T>(
     }
 }
 
-fn inspect_host(
+pub(crate) fn inspect_host(
     run: &Run<'_>,
     host: &HostRun,
     location: &NodeLocation,

@@ -10,10 +10,10 @@ pub(crate) mod components;
 pub(crate) mod drop_ins;
 pub(crate) mod inspection;
 mod network;
-mod reader;
+pub(crate) mod reader;
 mod reads;
 mod system;
-mod used_mounts;
+pub(crate) mod used_mounts;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -74,7 +74,7 @@ fn now_ms() -> u64 {
 
 /// Performs each host's `reads`, on all hosts concurrently. A host that is lost is removed from
 /// the run.
-async fn survey_all(run: &mut Run<'_>, reads: Vec<Vec<Read>>) -> Vec<SurveyResults> {
+pub(crate) async fn survey_all(run: &mut Run<'_>, reads: Vec<Vec<Read>>) -> Vec<SurveyResults> {
     let context = &run.context;
     let tasks = run.hosts.iter_mut().zip(reads).enumerate().map(async |(index, (host, reads))| {
         let mut results = SurveyResults { before_ms: now_ms(), ..SurveyResults::default() };

@@ -15,26 +15,26 @@ const COMMAND_TIMEOUT_MS: u64 = 10_000;
 const SCRIPT_TIMEOUT_MS: u64 = 60_000;
 
 /// One host's results. Each method returns `None` for a read that is outstanding or has failed.
-pub(super) struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     state: &'a HostState,
     /// The outstanding reads.
     wanted: Vec<Read>,
     /// The messages of the failed reads.
-    pub(super) errors: Vec<String>,
+    pub(crate) errors: Vec<String>,
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(state: &'a HostState) -> Self {
+    pub(crate) fn new(state: &'a HostState) -> Self {
         Self { state, wanted: Vec::new(), errors: Vec::new() }
     }
 
     /// Returns the outstanding reads.
-    pub(super) fn into_wanted(self) -> Vec<Read> {
+    pub(crate) fn into_wanted(self) -> Vec<Read> {
         self.wanted
     }
 
     /// Returns the result of a read whose failure is a finding of its own.
-    pub(super) fn outcome(&mut self, read: Read) -> Option<&'a Result<ReadResult, HostError>> {
+    pub(crate) fn outcome(&mut self, read: Read) -> Option<&'a Result<ReadResult, HostError>> {
         let answer = self.state.answer(&read);
         if answer.is_none() && !self.wanted.contains(&read) {
             self.wanted.push(read);
@@ -42,7 +42,7 @@ impl<'a> Reader<'a> {
         answer
     }
 
-    pub(super) fn get(&mut self, read: Read) -> Option<&'a ReadResult> {
+    pub(crate) fn get(&mut self, read: Read) -> Option<&'a ReadResult> {
         let outcome = self.outcome(read)?;
         if let Err(error) = outcome
             && !self.errors.contains(&error.message)
@@ -52,7 +52,7 @@ impl<'a> Reader<'a> {
         outcome.as_ref().ok()
     }
 
-    pub(super) fn text(&mut self, path: &str) -> Option<String> {
+    pub(crate) fn text(&mut self, path: &str) -> Option<String> {
         match self.get(Read::File { path: path.to_owned(), bytes_max: FILE_BYTES_MAX })? {
             ReadResult::File(Some(bytes)) => Some(String::from_utf8_lossy(bytes).into_owned()),
             _ => None,
@@ -64,7 +64,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns what `result` has found, or notes why that is unknown.
-    pub(super) fn noted<T>(&mut self, result: Result<Option<T>, ReadError>) -> Option<T> {
+    pub(crate) fn noted<T>(&mut self, result: Result<Option<T>, ReadError>) -> Option<T> {
         result.unwrap_or_else(|error| {
             let message = error.to_string();
             if !self.errors.contains(&message) {
@@ -75,14 +75,14 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the paths in `directory` that have one of `suffixes`.
-    pub(super) fn files_in(&mut self, directory: &str, suffixes: &[&str]) -> Vec<String> {
+    pub(crate) fn files_in(&mut self, directory: &str, suffixes: &[&str]) -> Vec<String> {
         let read = Read::Directory { path: directory.to_owned() };
         let Some(ReadResult::Names(Some(names))) = self.get(read) else { return Vec::new() };
         let names = names.iter().filter(|name| suffixes.iter().any(|it| name.ends_with(it)));
         names.map(|name| format!("{directory}/{name}")).collect()
     }
 
-    pub(super) fn service(&mut self, name: &str) -> Option<&'a ServiceFacts> {
+    pub(crate) fn service(&mut self, name: &str) -> Option<&'a ServiceFacts> {
         match self.get(Read::Service { name: name.to_owned() })? {
             ReadResult::Service(facts) => Some(facts),
             _ => None,
@@ -90,7 +90,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the main process of `service` if it is suspended.
-    pub(super) fn frozen_pid(&mut self, service: &str) -> Option<u32> {
+    pub(crate) fn frozen_pid(&mut self, service: &str) -> Option<u32> {
         let pid = self.service(service)?.pid?;
         let status = self.text(&format!("/proc/{pid}/status")).unwrap_or_default();
         let events = format!("/sys/fs/cgroup/system.slice/{service}.service/cgroup.events");
@@ -99,14 +99,14 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the total and free inodes of the file system that holds `path`.
-    pub(super) fn inodes(&mut self, path: &str) -> Option<(u64, u64)> {
+    pub(crate) fn inodes(&mut self, path: &str) -> Option<(u64, u64)> {
         let output = self.output(&["stat", "-f", "-c", "%c %d", path])?;
         let (total, free) = std::str::from_utf8(&output.stdout).ok()?.trim().split_once(' ')?;
         total.parse().ok().zip(free.parse().ok())
     }
 
     /// Returns the reason that a command fails.
-    pub(super) fn failure_of(&mut self, argv: &[&str]) -> Option<String> {
+    pub(crate) fn failure_of(&mut self, argv: &[&str]) -> Option<String> {
         let output = self.output(argv).filter(|output| output.status != 0)?;
         let errors = String::from_utf8_lossy(&output.stderr);
         let line = errors.lines().find(|line| !line.starts_with("[NOTICE]"));
@@ -115,7 +115,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns what a shell script prints until it ends or times out.
-    pub(super) fn script(&mut self, script: &str, arguments: &[&str]) -> Option<String> {
+    pub(crate) fn script(&mut self, script: &str, arguments: &[&str]) -> Option<String> {
         let command = [&["sh", "-c", script, "sh"], arguments].concat();
         Some(String::from_utf8_lossy(&self.run(&command, SCRIPT_TIMEOUT_MS)?.stdout).into_owned())
     }

@@ -67,7 +67,7 @@ pub(super) fn covered_pods(points: &[&str], reader: &mut Reader<'_>) -> Vec<[Str
 }
 
 /// Returns the mount points that hold the node's data or files of a pod, and that the next boot would not mount.
-pub(super) fn mounted_by_hand(layout: &Layout, reader: &mut Reader<'_>) -> Vec<String> {
+pub(crate) fn mounted_by_hand(layout: &Layout, reader: &mut Reader<'_>) -> Vec<String> {
     let arguments = [layout.data_dir.as_str(), &check_file(layout)];
     let output = run_with_functions(BY_HAND_SCRIPT, &arguments, reader).unwrap_or_default();
     output.lines().filter(|it| it.starts_with('/')).map(str::to_owned).collect()

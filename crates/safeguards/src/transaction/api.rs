@@ -66,6 +66,12 @@ pub(crate) async fn ask(run: &mut Run<'_>, query: ApiQuery) -> Result<ApiAnswer,
     }
 }
 
+/// Returns whether any API server says that it is ready.
+pub(crate) async fn is_ready(run: &mut Run<'_>) -> bool {
+    let answer = ask(run, ApiQuery::Get("/readyz".to_owned())).await;
+    matches!(answer, Ok(ApiAnswer::Response(Ok(_))))
+}
+
 /// Describes the workloads that the maintenance of `node` has recorded, and that are known to lack pods.
 pub(super) async fn unrecovered(run: &mut Run<'_>, node: &str) -> Option<String> {
     match read(run, ApiQuery::WorkloadsRecovered(node.to_owned())).await {

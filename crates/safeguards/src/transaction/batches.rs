@@ -22,15 +22,17 @@ pub(super) async fn divide(run: &mut Run<'_>, nodes: Vec<Node>) -> Vec<Vec<Node>
     if drained.len() < 2 || !run.cluster.has_kubernetes() {
         return vec![nodes];
     }
-    // A drain itself reports an API that does not respond.
-    let workloads = api::workloads(run).await.unwrap_or_default();
-    let Some(workload) = workloads.iter().find(|it| is_spread_over(it, &drained)) else {
-        return vec![nodes];
+    let reason = match api::workloads(run).await {
+        Ok(workloads) => match workloads.iter().find(|workload| is_spread_over(workload, &drained))
+        {
+            Some(workload) => format!("they have all ready pods of {}", workload.name),
+            None => return vec![nodes],
+        },
+        Err(error) => format!("their pods are unknown: {error}"),
     };
     run.context.warn(format!(
-        "{} are drained one at a time, because they have all ready pods of {}",
-        Vec::from_iter(drained).join(", "),
-        workload.name
+        "{} are drained one at a time, because {reason}",
+        Vec::from_iter(drained).join(", ")
     ));
     nodes.into_iter().map(|node| vec![node]).collect()
 }

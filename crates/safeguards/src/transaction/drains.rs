@@ -17,7 +17,7 @@ use k3sup_rs_inventory::NodeSettings;
 
 use super::api;
 use super::host_paths::files_left_behind;
-use crate::Run;
+use crate::{Run, rules};
 use crate::envelope::OperationSpec;
 use crate::node::settings_of;
 use k3sup_rs_runner::execution::job::{ItemOutcome, ItemStage, Job};
@@ -64,26 +64,29 @@ pub(crate) fn maintenance(run: &Run<'_>, host: &HostRun) -> Maintenance {
     Maintenance { node: run.cluster.node_name(host.name()).to_owned(), drain }
 }
 
-/// Returns the Node of the host at `index` with its obstacles, if it is drained. The drain itself reports
-/// an API that does not respond.
-async fn ask(run: &mut Run<'_>, index: usize) -> Option<(String, DrainObstacles)> {
-    let host = run.hosts.get(index).filter(|host| run.cluster.has_kubelet(host.name()))?;
-    let request = Some(maintenance(run, host)).filter(|it| it.drain.is_some())?;
+/// Returns the Node of the host at `index` with its obstacles, if it is drained.
+async fn ask(run: &mut Run<'_>, index: usize) -> Result<Option<(String, DrainObstacles)>, Failure> {
+    let host = run.hosts.get(index).filter(|host| run.cluster.has_kubelet(host.name()));
+    let request = host.map(|host| maintenance(run, host));
+    let Some(request) = request.filter(|request| request.drain.is_some()) else { return Ok(None) };
     let node = request.node.clone();
-    match api::ask(run, ApiQuery::DrainObstacles(request)).await {
-        Ok(ApiAnswer::DrainObstacles(obstacles)) => Some((node, obstacles)),
-        _ => None,
-    }
+    let error = match api::ask(run, ApiQuery::DrainObstacles(request)).await {
+        Ok(ApiAnswer::DrainObstacles(obstacles)) => return Ok(Some((node, obstacles))),
+        Ok(_) => api::unexpected_reply(),
+        Err(error) => error,
+    };
+    let problem = rules::unanswered(run, &format!("the drain of {node}"), error).await;
+    rules::enforce(run, problem).map(|()| None)
 }
 
 /// Notes the obstacles on the hosts at `indices`. With a hook, a check only warns of them.
-pub(crate) async fn find_obstacles(run: &mut Run<'_>, indices: &[usize]) {
+pub(crate) async fn find_obstacles(run: &mut Run<'_>, indices: &[usize]) -> Result<(), Failure> {
     for &index in indices {
         let has_hook = has_hook(run, index);
         if has_hook && !run.context.options.check {
             continue;
         }
-        let Some((node, DrainObstacles { mut lasting, host_paths, .. })) = ask(run, index).await
+        let Some((node, DrainObstacles { mut lasting, host_paths, .. })) = ask(run, index).await?
         else {
             continue;
         };
@@ -99,6 +102,7 @@ pub(crate) async fn find_obstacles(run: &mut Run<'_>, indices: &[usize]) {
             }
         }
     }
+    Ok(())
 }
 
 /// Fails those of `jobs` that would leave files behind, and for which [`find_obstacles`] could not decide:
@@ -117,7 +121,14 @@ pub(crate) async fn check_before_start(run: &mut Run<'_>, jobs: &mut [Job]) {
         let follows_hook = |index| !run.context.options.check && has_hook(run, index);
         let index = index_of(run, node).filter(|index| drain.is_final || follows_hook(*index));
         let Some(index) = index else { continue };
-        let Some((node, obstacles)) = ask(run, index).await else { continue };
+        let (node, obstacles) = match ask(run, index).await {
+            Ok(Some(answer)) => answer,
+            Ok(None) => continue,
+            Err(failure) => {
+                item.stage = ItemStage::Ended(Box::new(ItemOutcome::failed(failure.message)));
+                continue;
+            }
+        };
         if drain.is_final && !is_part_of(run, OperationSpec::REPLACE) {
             warn_of_lost_labels(run, index, obstacles.needed_labels);
         }

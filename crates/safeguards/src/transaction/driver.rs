@@ -71,7 +71,7 @@ impl Driver<'_, '_, '_> {
     async fn refuse_impossible_drains(&mut self) -> Result<(), Failure> {
         let hosts = self.hosts(|node| node.interrupts() && node.request.drain);
         let run = &mut *self.stage.run;
-        drains::find_obstacles(run, &hosts).await;
+        drains::find_obstacles(run, &hosts).await?;
         if run.context.options.check { Ok(()) } else { drains::refuse_obstacles(run) }
     }
 

@@ -9,17 +9,25 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use super::judge::{self, Rejection, Subject, Verified};
 use super::{api, keep_remedy, keeps_changes};
 use crate::Run;
+use crate::rules;
+use k3sup_rs_cluster::protocol::ApiError;
 
 async fn effects(
     run: &mut Run<'_>,
     desired: &[NodeMetadata],
 ) -> Result<Vec<NodeEffect>, Rejection> {
-    let error = match api::ask(run, ApiQuery::NodeEffects(desired.to_vec())).await {
-        Ok(ApiAnswer::NodeEffects(effects)) => return Ok(effects),
-        Ok(_) => api::unexpected_reply(),
-        Err(error) => error,
-    };
-    Err(format!("their effect on pods is unknown: {error}").into())
+    let effects = ask_effects(run, desired).await;
+    effects.map_err(|error| format!("their effect on pods is unknown: {error}").into())
+}
+
+async fn ask_effects(
+    run: &mut Run<'_>,
+    desired: &[NodeMetadata],
+) -> Result<Vec<NodeEffect>, ApiError> {
+    match api::ask(run, ApiQuery::NodeEffects(desired.to_vec())).await? {
+        ApiAnswer::NodeEffects(effects) => Ok(effects),
+        _ => Err(api::unexpected_reply()),
+    }
 }
 
 /// Refuses labels and taints that end pods which no node could run afterwards. Pods that would
@@ -29,7 +37,14 @@ pub(super) async fn require_places(
     desired: &[NodeMetadata],
     may_replace_pods: bool,
 ) -> Result<(), Failure> {
-    let effects = effects(run, desired).await.unwrap_or_default();
+    let effects = match ask_effects(run, desired).await {
+        Ok(effects) => effects,
+        Err(error) => {
+            let problem =
+                rules::unanswered(run, "the effect of the labels and taints on pods", error).await;
+            return rules::enforce(run, problem);
+        }
+    };
     for name in effects.iter().flat_map(|it| &it.irreplaceable) {
         if let Some(host) = run.hosts.first_mut() {
             let warning = format!(

@@ -22,7 +22,6 @@ mod batches;
 pub(crate) mod canary;
 mod comparison;
 pub(crate) mod conditions;
-mod domain;
 pub(crate) mod drains;
 mod driver;
 mod drop_ins;
@@ -47,7 +46,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 pub(crate) use comparison::{Comparison, baseline, compare, report_losses, report_unknown};
-pub(crate) use domain::check_domain;
 pub(crate) use driver::drive;
 use futures::future::LocalBoxFuture;
 pub(crate) use judge::{POLL_INTERVAL, workload_timeout};

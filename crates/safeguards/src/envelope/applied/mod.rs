@@ -11,7 +11,7 @@ use k3sup_rs_ansible::inventory::variables::{InputKind, InventoryInput};
 use k3sup_rs_core::secret::MASK;
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
-pub(super) use slips::{Slip, SlipSearch, Target};
+pub(super) use slips::{SlipSearch, Target, mistake};
 
 use super::git::Commit;
 

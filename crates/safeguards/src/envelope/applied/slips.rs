@@ -10,14 +10,9 @@ use k3sup_rs_core::yaml::did_you_mean;
 
 use super::{Difference, Input};
 use k3sup_rs_cluster::change_plan::list;
-
-/// Evidence that an inventory does not say what its author meant.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::envelope) struct Slip {
-    /// The position and the evidence.
-    pub(in crate::envelope) message: String,
-    pub(in crate::envelope) hint: &'static str,
-}
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::risk::Risk;
+use k3sup_rs_core::problem::Problem;
 
 const CHECK_SPELLING: &str = "check the spelling and the indentation";
 const SUPPLY_VALUE: &str = "supply the value or, if it is no longer needed, delete the lookup";
@@ -25,9 +20,14 @@ const SUPPLY_VALUE: &str = "supply the value or, if it is no longer needed, dele
 /// The length of values such as `false` and `60`, which unrelated variables share by chance.
 const COMMON_VALUE_MAX: usize = 5;
 
-fn slip(input: &Input, evidence: &str, hint: &'static str) -> Slip {
+/// Reports evidence that an inventory does not say what its author meant.
+pub(in crate::envelope) fn mistake(message: String, advice: &str) -> Problem {
+    Problem::new(message, Remedy::manual(advice).then_again()).accepted_as(Risk::Slip)
+}
+
+fn slip(input: &Input, evidence: &str, hint: &'static str) -> Problem {
     let separator = if input.position.is_empty() { "" } else { ": " };
-    Slip { message: format!("{}{separator}{evidence}", input.position), hint }
+    mistake(format!("{}{separator}{evidence}", input.position), hint)
 }
 
 fn quoted(inputs: &[&Input]) -> String {
@@ -62,19 +62,19 @@ pub(in crate::envelope) struct Target {
 
 impl Target {
     /// Finds the groups whose hosts the cluster would lack because of a misspelt name.
-    fn misspelt_groups(&self) -> impl Iterator<Item = Slip> {
+    fn misspelt_groups(&self) -> impl Iterator<Item = Problem> {
         self.idle_groups.iter().filter_map(|group| {
             let meant = did_you_mean(group, ["servers", "agents", "loadbalancers"])?;
             let message =
                 format!("the hosts of `{group}` have no role; the group may be meant as `{meant}`");
             (group.len().abs_diff(meant.len()) <= 1 && group.get(..1) == meant.get(..1))
-                .then_some(Slip { message, hint: CHECK_SPELLING })
+                .then(|| mistake(message, CHECK_SPELLING))
         })
     }
 }
 
 impl SlipSearch<'_> {
-    pub(in crate::envelope) fn find(&self) -> BTreeSet<Slip> {
+    pub(in crate::envelope) fn find(&self) -> BTreeSet<Problem> {
         let lost = self.lost_inputs();
         let mut slips = BTreeSet::new();
         if !lost.is_empty() {
@@ -124,7 +124,7 @@ impl SlipSearch<'_> {
     }
 
     /// Finds the new variables and keys that `lost` settings may have turned into.
-    fn stray_variables(&self, lost: &[&Input]) -> Vec<Slip> {
+    fn stray_variables(&self, lost: &[&Input]) -> Vec<Problem> {
         let Difference { previous, changes, .. } = self.difference;
         let mut slips = Vec::new();
         for new in changes.iter().filter(|it| it.before.is_none()).filter_map(|it| it.after) {
@@ -194,7 +194,7 @@ impl SlipSearch<'_> {
     }
 
     /// Finds `lost` variables that are still written, but newly in a place that no host reads.
-    fn unreached_definitions(&self, lost: &[&Input]) -> Vec<Slip> {
+    fn unreached_definitions(&self, lost: &[&Input]) -> Vec<Problem> {
         let Difference { previous, current, .. } = self.difference;
         let is_evidence = |new: &&Input| {
             lost.iter().any(|old| old.variable() == new.name)
@@ -210,7 +210,7 @@ impl SlipSearch<'_> {
 
     /// Returns the slip if the lost key or item `old` is still written, but another definition
     /// replaces it on every host.
-    fn shadowed_key(&self, old: &Input) -> Option<Slip> {
+    fn shadowed_key(&self, old: &Input) -> Option<Problem> {
         let (current, variable) = (self.difference.current, old.variable());
         let settings =
             || current.of_kind(InputKind::Setting).filter(|it| it.variable() == variable);
@@ -237,7 +237,7 @@ impl SlipSearch<'_> {
         ))
     }
 
-    fn missing_files(&self, lost: &[&Input]) -> Vec<Slip> {
+    fn missing_files(&self, lost: &[&Input]) -> Vec<Problem> {
         let is_missing = |file: &&String| {
             !file.is_empty()
                 && self.difference.current.of_kind(InputKind::File).all(|it| it.name != **file)
@@ -263,7 +263,7 @@ impl SlipSearch<'_> {
     }
 
     /// Returns the slip if `new` is an outside value that has gone.
-    fn lost_value(&self, new: &Input) -> Option<Slip> {
+    fn lost_value(&self, new: &Input) -> Option<Problem> {
         let Difference { previous, current, .. } = self.difference;
         let name = &new.name;
         let is_same = |old: &Input| old.name == *name && old.digest == new.digest;
@@ -318,7 +318,7 @@ impl SlipSearch<'_> {
     }
 
     /// Returns the slip if the new cluster would be another one with the unused variable `input`.
-    fn without_effect(&self, input: &Input, target: &Target) -> Option<Slip> {
+    fn without_effect(&self, input: &Input, target: &Target) -> Option<Problem> {
         let name = input.name.as_str();
         // One inventory may have the releases of both distributions, and choose with `distribution`.
         let is_alternative = ["k3s_", "kubernetes_"].iter().any(|it| name.starts_with(it))
@@ -348,7 +348,7 @@ impl SlipSearch<'_> {
     }
 
     /// Returns the slip if the setting `input` is a key of a group, instead of a key of its `vars`.
-    fn beside_vars(&self, input: &Input) -> Option<Slip> {
+    fn beside_vars(&self, input: &Input) -> Option<Problem> {
         let parents: Vec<&str> = input.definition.split('.').rev().skip(1).collect();
         let is_group = matches!(parents[..], ["all"] | [_, "children", ..]);
         let name = &input.name;
@@ -357,7 +357,7 @@ impl SlipSearch<'_> {
     }
 
     /// Without a record nothing is known to be new, so only a likely cause of a loss is evidence.
-    fn without_record(&self) -> Vec<Slip> {
+    fn without_record(&self) -> Vec<Problem> {
         let current = self.difference.current;
         let describe = |input: &Input| {
             let (cause, hint) = match input.kind {
@@ -388,7 +388,7 @@ impl SlipSearch<'_> {
 }
 
 /// Returns the slip if the node would ignore a word of the setting `input`.
-fn misspelt_value(input: &Input) -> Option<Slip> {
+fn misspelt_value(input: &Input) -> Option<Problem> {
     let text = format!("{} {}", input.name.strip_prefix("config.")?, input.value.as_deref()?);
     let mut words = text.split([' ', ',', '[', ']']);
     let setting = words.next()?;

@@ -45,8 +45,8 @@ pub(crate) enum Goal {
     Restored(&'static str),
     /// A node accepts pods. The command's own steps observe the applications that `stop` has ended.
     Started,
-    /// The command's own steps observe this result.
-    Own(&'static str),
+    /// The command's own steps observe its result.
+    Own,
 }
 
 /// The part of a goal that only the command knows.

@@ -92,7 +92,7 @@ pub(in crate::envelope) async fn observe(
     let is_partial = !options.tags.is_empty() || !options.skip_tags.is_empty();
     // The only server may have been replaced by one that was not there at the start.
     let is_blind = run.hosts.iter().all(|host| !run.cluster.locations.contains_key(host.name()));
-    if matches!(goal, Goal::Own(_))
+    if matches!(goal, Goal::Own)
         || matches!(expectation, Expectation::Waived)
         || is_partial
         || is_blind
@@ -180,8 +180,13 @@ pub(in crate::envelope) async fn conclude(
     start: &Start,
     parts: [Option<String>; 2],
 ) {
-    let applications = start.applications(run).await.ok();
-    let counts = applications.as_ref().and_then(describe_applications);
+    let counts = match start.applications(run).await {
+        Ok(applications) => describe_applications(&applications),
+        Err(error) => run
+            .cluster
+            .has_kubernetes()
+            .then(|| format!("the applications were not checked ({error})")),
+    };
     let line = conclusion(run, parts.into_iter().chain([counts]));
     envelope.state.lock().conclusion = Some(line);
 }

@@ -180,7 +180,7 @@ impl Outcome<'_> {
             }
             (Goal::Started, _) => Some("Started the cluster".to_owned()),
             (Goal::Restored(action), _) => Some(action.to_owned()),
-            (Goal::Revoked | Goal::Deployed | Goal::Own(_), _) => None,
+            (Goal::Revoked | Goal::Deployed | Goal::Own, _) => None,
         };
         let idle =
             self.after.iter().filter(|(_, it)| !it.is_ready || it.is_schedulable == Some(false));

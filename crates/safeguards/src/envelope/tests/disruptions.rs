@@ -10,7 +10,7 @@ const HOSTS: [&str; 3] = ["s1", "s2", "s3"];
 
 /// A command, and the edit that gives it something to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Command {
+pub(super) enum Command {
     Up,
     Upgrade,
     Restart,
@@ -19,7 +19,7 @@ enum Command {
 }
 
 /// Returns the commands that restart the nodes of `distribution`.
-fn commands(distribution: Distribution) -> Vec<Command> {
+pub(super) fn commands(distribution: Distribution) -> Vec<Command> {
     let mut commands = vec![Command::Up, Command::Upgrade, Command::Restart, Command::Reboot];
     commands.extend((distribution == Distribution::K3s).then_some(Command::RotateCertificates));
     commands
@@ -27,7 +27,7 @@ fn commands(distribution: Distribution) -> Vec<Command> {
 
 impl Project {
     /// Returns a copy in which `command` has work to do.
-    fn before(&self, command: Command) -> Self {
+    pub(super) fn before(&self, command: Command) -> Self {
         let mut project = self.fork();
         project.options.break_lock = true;
         let mut world = project.world();
@@ -44,7 +44,7 @@ impl Project {
         project
     }
 
-    fn completes(&mut self, command: Command) -> bool {
+    pub(super) fn completes(&mut self, command: Command) -> bool {
         let (spec, playbook) = match command {
             Command::Up => return self.succeeds(),
             Command::Upgrade => (OperationSpec::UPGRADE, "upgrade.yml"),
@@ -605,7 +605,7 @@ fn unreadable_applications_are_neither_deployed_nor_without_node_ports() {
     let address = NicAddress { address: [10, 0, 0, 1].into(), prefix: 24, broadcast: None };
     project.world().host("s1").nics.push(Nic { addresses: vec![address], ..Nic::default() });
     project.write(SITE, "config: {kube-proxy-arg: [nodeport-addresses=192.0.2.0/24]}");
-    project.assert_refused("the node ports of s1 would close");
+    project.assert_refused("cannot check the arguments of the components");
 }
 
 #[test]

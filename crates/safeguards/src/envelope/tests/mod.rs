@@ -2,6 +2,7 @@
 
 mod catalog;
 mod disruptions;
+mod failed_reads;
 mod host_settings;
 mod identity;
 mod operations;

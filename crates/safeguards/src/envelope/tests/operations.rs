@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::super::identity::HostIdentity;
 use super::super::records::decode;
-use super::super::spec::{Resume, SnapshotPolicy, Step};
+use super::super::spec::{Effect, Resume};
 use super::*;
 use crate::fake::FakeFile;
 use k3sup_rs_runner::hosts::lock_renewal::while_renewing;
@@ -128,11 +128,16 @@ fn every_command_saves_and_verifies_as_its_policy_says() {
             Ok(())
         });
         let outcome = (result.is_err(), project.snapshots.get() == 1, locked_servers(&project));
-        let expected = (
-            spec.verify == Step::Always,
-            matches!(spec.snapshot, SnapshotPolicy::IfPossible | SnapshotPolicy::Required),
-            0,
-        );
+        let saves = [
+            "stop",
+            "remove",
+            "replace",
+            "certificate rotate-ca",
+            "secrets-encrypt rotate-keys",
+            "restore --namespace",
+        ];
+        let expected =
+            (spec.effects.contains(&Effect::StopsNodes), saves.contains(&spec.command), 0);
         assert_eq!(outcome, expected, "{}", spec.command);
     }
 }

@@ -3,13 +3,11 @@
 //! A node that is starting or slow is not down. While all nodes respond, nothing is read.
 
 mod decision;
-pub(crate) mod files;
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 pub use decision::Requirement;
-pub use files::{RestartKind, require_files};
 use futures::future::LocalBoxFuture;
 use k3sup_rs_cluster::addresses::ObstacleKind;
 use k3sup_rs_cluster::layout::Role;

@@ -3,12 +3,12 @@
 //! The verification of a node cannot notice this: it no longer expects a component that is turned off,
 //! and the rules of kube-proxy keep working until a pod moves.
 
+use super::{Intent, Observation, Verdict, notice};
 use k3sup_rs_cluster::health::Applications;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
-
-use crate::Run;
-use crate::transaction::api;
+use k3sup_rs_core::problem::Problem;
+use k3sup_rs_core::observed::ReadError;
 
 /// A part of a distribution on which the traffic of applications depends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,42 +80,35 @@ impl Component {
     }
 }
 
-/// Fails if `applications` need one of the components called `disabled`, or might.
-pub(super) async fn check(
-    run: &mut Run<'_>,
-    disabled: &[String],
-    applications: Option<&Applications>,
-) -> Result<(), Failure> {
-    if disabled.iter().any(|it| it == "local-storage") && has_local_claims(run).await {
-        run.context.warn(
+/// Fails if applications need one of the components that the inventory turns off.
+pub(super) fn are_unused(intent: &Intent, observation: &Observation<'_, '_>) -> Verdict {
+    // The built-in node's components are among the objects that `--tags workloads` prunes.
+    if intent.is_partial && observation.is_k3s() {
+        return Ok(Vec::new());
+    }
+    let (disabled, mut problems) = (intent.newly_disabled(), Vec::new());
+    if disabled.iter().any(|name| name == "local-storage") && has_local_claims(observation)? {
+        problems.push(notice(
             "the inventory turns off local-storage, which claims use. Their volumes keep working, but no new claim of the class local-path gets a volume, and the files of deleted ones stay".to_owned(),
-        );
+        ));
     }
-    let is_leaving = |it: &Component| disabled.iter().any(|name| name == it.name());
-    let mut leaving: Vec<Component> = Component::ALL.into_iter().filter(is_leaving).collect();
-    // Without an API, the run creates or repairs the cluster.
-    let Some(first) = leaving.first().filter(|_| run.cluster.has_working_api()) else {
-        return Ok(());
-    };
-    let Some(Applications { workloads, .. }) = applications else {
-        let message = format!(
-            "the inventory turns off {}, and the API does not list the workloads that may use it",
-            first.name()
-        );
-        let wait = Remedy::manual("wait until `k3sup-rs doctor` checks the workloads").then_again();
-        return Err(Refusal::new(message, wait)
-            .or(Remedy::again_with("--keep-changes").to("turn it off without that check"))
-            .nothing_changed()
-            .into());
-    };
-    let serving = workloads.iter().filter(|it| !it.ready_on.is_empty());
-    let serving: Vec<&str> = serving.map(|it| it.name.as_str()).collect();
-    let has_ingresses = has_ingresses(run).await.unwrap_or(true);
-    leaving.retain(|it| it.is_needed(&serving, has_ingresses));
+    let mut leaving = Vec::from(Component::ALL);
+    leaving.retain(|component| disabled.iter().any(|name| name == component.name()));
+    if !leaving.is_empty() {
+        let serving = observation
+            .applications()?
+            .workloads
+            .iter()
+            .filter(|workload| !workload.ready_on.is_empty());
+        let serving: Vec<&str> = serving.map(|workload| workload.name.as_str()).collect();
+        let has_ingresses =
+            !observation.objects("/apis/networking.k8s.io/v1/ingresses?limit=1")?.is_empty();
+        leaving.retain(|component| component.is_needed(&serving, has_ingresses));
+    }
     if leaving.is_empty() {
-        return Ok(());
+        return Ok(problems);
     }
-    let lines = leaving.iter().map(|it| format!("without {}, {}", it.name(), it.effect()));
+    let lines = leaving.iter().map(|part| format!("without {}, {}", part.name(), part.effect()));
     let message = format!(
         "the inventory turns off components that applications use, and no known replacement runs\n{}",
         lines.collect::<Vec<_>>().join("\n")
@@ -124,22 +117,14 @@ pub(super) async fn check(
         .then(Remedy::manual("turn them off in a later run"));
     let accept = Remedy::again_with("--keep-changes")
         .when("you have another replacement, or accept the interruption");
-    Err(Refusal::new(message, keep).or(accept).nothing_changed().into())
+    problems.push(Problem::new(message, keep).or(accept).nothing_changed());
+    Ok(problems)
 }
 
-async fn has_ingresses(run: &mut Run<'_>) -> Option<bool> {
-    Some(
-        api::get(run, "/apis/networking.k8s.io/v1/ingresses?limit=1")
-            .await?
-            .pointer("/items/0")
-            .is_some(),
-    )
-}
-
-async fn has_local_claims(run: &mut Run<'_>) -> bool {
-    let list = api::get(run, "/api/v1/persistentvolumeclaims").await.unwrap_or_default();
-    let mut claims = list.get("items").and_then(|it| it.as_array()).into_iter().flatten();
-    claims.any(|claim| claim.pointer("/spec/storageClassName").is_some_and(|it| it == "local-path"))
+fn has_local_claims(observation: &Observation<'_, '_>) -> Result<bool, ReadError> {
+    let claims = observation.objects("/api/v1/persistentvolumeclaims")?;
+    let mut classes = claims.iter().filter_map(|claim| claim.pointer("/spec/storageClassName"));
+    Ok(classes.any(|class| class == "local-path"))
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! Refuses changes of `server_role` during which no server would run the API, or none the store.
 
+use super::{Intent, Observation, Verdict};
 use k3sup_rs_cluster::layout::ServerComponents;
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
-use crate::Run;
 use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_core::problem::Problem;
 
 /// The components of a server before and after a run.
 #[derive(Clone, Copy, Debug)]
@@ -14,14 +15,12 @@ struct RoleChange {
     after: ServerComponents,
 }
 
-/// Checks the K3s servers that are installed.
-///
-/// # Errors
-/// Names the component that no server keeps.
-pub(crate) fn check(run: &Run<'_>) -> Result<(), Failure> {
+/// Names the component that none of the installed K3s servers would keep.
+#[expect(clippy::unnecessary_wraps, reason = "the signature of a rule")]
+pub(super) fn keep_components(_: &Intent, observation: &Observation<'_, '_>) -> Verdict {
     let change = |host: &HostRun| {
-        run.cluster.locations.get(host.name())?.k3s.as_ref()?;
-        let wanted = run.cluster.components(host.name());
+        observation.cluster().locations.get(host.name())?.k3s.as_ref()?;
+        let wanted = observation.cluster().components(host.name());
         let before = match host.facts() {
             Some(facts) => {
                 let installed = facts.k3s.first()?;
@@ -33,10 +32,10 @@ pub(crate) fn check(run: &Run<'_>) -> Result<(), Failure> {
         };
         Some(RoleChange { before, after: if host.observe_only { before } else { wanted } })
     };
-    let servers = run.hosts.iter().filter(|host| host.is_server());
+    let servers = observation.hosts().filter(|host| host.is_server());
     let Some(component) = lost_component(&servers.clone().filter_map(change).collect::<Vec<_>>())
     else {
-        return Ok(());
+        return Ok(Vec::new());
     };
     let message =
         format!("with these roles, no server that runs {component} would keep running it");
@@ -49,7 +48,7 @@ pub(crate) fn check(run: &Run<'_>) -> Result<(), Failure> {
         .map(|host| Remedy::run(&format!("remove {}", host.name())))
         .fold(add, Remedy::then)
         .to(&format!("move {component} to another host"));
-    Err(Refusal::new(message, remedy).nothing_changed().into())
+    Ok(vec![Problem::new(message, remedy).nothing_changed()])
 }
 
 /// Returns a component that some server runs now, and that each of those servers loses.

@@ -2,15 +2,14 @@
 //!
 //! Each server applies the files in its `manifests` directory again when it starts (K3s `pkg/deploy/controller.go`).
 
+use super::{Intent, Observation, Verdict, all};
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::risk::{Harm, Risk};
 use serde_json::Value as Json;
-
-use super::{Envelope, consent};
-use crate::Run;
-use crate::transaction::api;
+use crate::rules::RestartKind;
+use k3sup_rs_core::problem::Problem;
 
 /// The keys that K3s's manifests have. It leaves other keys alone.
 const RESET_KEYS: [&str; 5] = ["Corefile", "config.json", "helperPod.yaml", "setup", "teardown"];
@@ -18,16 +17,22 @@ const RESET_KEYS: [&str; 5] = ["Corefile", "config.json", "helperPod.yaml", "set
 const CONFIG_MAPS: &str =
     "/api/v1/namespaces/kube-system/configmaps?labelSelector=objectset.rio.cattle.io/hash";
 
-/// Checks before the server `index` restarts. If no API responds, the restart is a repair, and goes ahead.
-pub(super) async fn check(
-    run: &mut Run<'_>,
-    envelope: &Envelope,
-    index: usize,
-) -> Result<(), Failure> {
-    let list = api::get(run, CONFIG_MAPS).await.unwrap_or_default();
-    let maps = list.get("items").and_then(Json::as_array).into_iter().flatten();
-    for (name, manifest) in maps.filter_map(edited) {
-        if is_skipped(run, index, manifest).await {
+/// Finds the edits that one of the restarting servers would undo.
+pub(super) fn survive(intent: &Intent, observation: &Observation<'_, '_>) -> Verdict {
+    let applies = observation.is_k3s() && intent.restart != RestartKind::Outage;
+    let servers = observation
+        .targets()
+        .filter(|(host, _)| applies && host.is_server() && intent.restarts(host));
+    let (servers, mut problems) = (Vec::from_iter(servers), Vec::new());
+    let maps = if servers.is_empty() { Vec::new() } else { observation.objects(CONFIG_MAPS)? };
+    for (name, manifest) in maps.iter().filter_map(edited) {
+        let skips = all(servers.iter().map(|(host, location)| {
+            observation.exists(
+                host,
+                format!("{}/server/manifests/{manifest}.yaml.skip", location.layout.data_dir),
+            )
+        }))?;
+        if !skips.contains(&false) {
             continue;
         }
         let message = format!(
@@ -39,21 +44,10 @@ pub(super) async fn check(
             }
             _ => format!("create the file server/manifests/{manifest}.yaml.skip on each server"),
         });
-        let refusal = Refusal::new(message, remedy.to("keep the edit"));
-        let harm = Harm::new(Risk::LostEdits, refusal.nothing_changed());
-        consent::require(run, envelope, harm)?;
+        let problem = Problem::new(message, remedy.to("keep the edit"));
+        problems.push(problem.accepted_as(Risk::LostEdits).nothing_changed());
     }
-    Ok(())
-}
-
-/// Returns whether a file on the server `index` keeps K3s from applying `manifest`.
-async fn is_skipped(run: &mut Run<'_>, index: usize, manifest: &str) -> bool {
-    let Some(host) = run.hosts.get_mut(index) else { return false };
-    let Some(location) = run.cluster.locations.get(host.name()) else { return false };
-    let path = format!("{}/server/manifests/{manifest}.yaml.skip", location.layout.data_dir);
-    let (user, read) = (host.observing_user(), Read::Path { path, follow: false, hash: false });
-    let file = host.read_uncached(&run.context, user.as_deref(), read).await;
-    matches!(file, Ok(Ok(ReadResult::Path(Some(_)))))
+    Ok(problems)
 }
 
 /// Returns the names of `map` and of its manifest, if it comes from a file of K3s and kubectl has changed its data.

@@ -2,39 +2,31 @@
 //!
 //! A rollback would come too late for the images that such a kubelet deletes.
 
+use super::{Intent, Observation, Verdict};
 use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, Read, ReadResult};
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_kube::workloads::part_of;
-
-use crate::Run;
+use k3sup_rs_core::problem::Problem;
 use crate::survey::components::kubelet_settings;
 
 const SETTINGS: [&str; 2] = ["eviction-hard", "eviction-soft"];
 
 /// A pod may use up the memory at any time, so only a threshold above half of it is suspect.
-pub(super) async fn check_eviction_thresholds(run: &mut Run<'_>) -> Result<(), Failure> {
-    let context = &run.context;
-    // A restore must finish.
-    if context.options.past_fence {
-        return Ok(());
-    }
+pub(super) fn thresholds_are_met(intent: &Intent, observation: &Observation<'_, '_>) -> Verdict {
     let mut lines = Vec::new();
-    for host in &mut run.hosts {
-        let has_kubelet = run.cluster.has_kubelet(host.name());
+    // A restore must finish.
+    for (host, _) in observation.targets().filter(|_| !intent.is_restoring) {
         let total = host.facts().map_or(0, |facts| facts.memory_bytes);
-        if !has_kubelet || host.observe_only || host.is_out || total == 0 {
+        if total == 0 || !observation.cluster().has_kubelet(host.name()) {
             continue;
         }
-        let kubelet = kubelet_settings(context, host);
+        let kubelet = kubelet_settings(host);
         for setting in SETTINGS {
             let threshold = kubelet.entry(setting, "memory.available");
-            let Some(threshold) = threshold.filter(|it| exceeds(it, total / 2, total)) else {
-                continue;
-            };
-            let (user, read) = (host.observing_user(), Read::Measure(MeasureRequest::Vitals));
-            if let Ok(Ok(ReadResult::Measured(MeasureResult::Vitals(vitals)))) =
-                host.read_uncached(context, user.as_deref(), read).await
+            if let Some(threshold) = threshold.filter(|amount| exceeds(amount, total / 2, total))
+                && let ReadResult::Measured(MeasureResult::Vitals(vitals)) =
+                    observation.read(host, Read::Measure(MeasureRequest::Vitals))?
                 && exceeds(&threshold, vitals.memory_available_bytes, total)
             {
                 lines.push(format!(
@@ -48,11 +40,11 @@ pub(super) async fn check_eviction_thresholds(run: &mut Run<'_>) -> Result<(), F
         }
     }
     if lines.is_empty() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let message = format!("the kubelet would evict all pods\n{}", lines.join("\n"));
     let remedy = Remedy::manual("set the amount of memory that must stay free, such as 200Mi");
-    Err(Refusal::new(message, remedy.then_again()).into())
+    Ok(vec![Problem::new(message, remedy.then_again())])
 }
 
 /// Returns whether `threshold`, a quantity or a percentage of `total`, is more than `bytes`.

@@ -3,6 +3,7 @@
 //! An entry can name any file or directory in `server/manifests`. K3s then deletes all objects of those files, and the
 //! files themselves (`pkg/deploy/controller.go`). It describes each file in an Addon.
 
+use super::{Intent, Observation, Verdict};
 use std::path::Path;
 
 use k3sup_rs_cluster::k3s::PACKAGED_COMPONENTS;
@@ -13,40 +14,33 @@ use k3sup_rs_kube::json::items;
 use k3sup_rs_kube::manifests::PROTECTED_KINDS;
 use serde_json::Value as Json;
 
-use crate::Run;
-use crate::transaction::api;
 use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_core::problem::Problem;
 
 const ADDONS: &str = "/apis/k3s.cattle.io/v1/namespaces/kube-system/addons";
 
-/// Fails if one of the names in `disabled` covers a manifest with data.
-pub(super) async fn check(run: &mut Run<'_>, disabled: &[String]) -> Result<(), Failure> {
-    let is_installed =
-        |host: &HostRun| host.is_server() && host.facts().is_some_and(|it| !it.k3s.is_empty());
-    // The run may be the repair of the API, which the packaged components must not hold up. They have no data.
-    let is_due = if run.cluster.has_working_api() {
-        !disabled.is_empty()
-    } else {
-        run.hosts.iter().any(is_installed) && disabled.iter().any(|it| !is_packaged(it))
-    };
-    if !is_due {
-        return Ok(());
+/// Fails if a new entry of `disable` covers a manifest with data.
+pub(super) fn have_no_data(intent: &Intent, observation: &Observation<'_, '_>) -> Verdict {
+    let disabled = intent.newly_listed();
+    if disabled.is_empty() || !observation.is_k3s() || intent.is_partial || intent.is_new {
+        return Ok(Vec::new());
     }
-    let addons = read(run).await.map_err(|error| {
-        let message = format!(
-            "K3s deletes all objects of the manifests in `disable`, and the API does not list those manifests: {error}"
-        );
+    // The run may be the repair of the API, which the packaged components must not hold up. They have no data.
+    if observation.lacks_api() {
+        let message = "K3s deletes all objects of the manifests in `disable`, and no API server lists those manifests";
         let postpone = Remedy::manual("remove the new entries")
             .then_again()
             .then(Remedy::manual("add them once `k3sup-rs doctor` checks the workloads"));
-        Refusal::new(message, postpone)
-            .or(Remedy::again_with("--keep-changes").to("disable them without that check"))
-            .nothing_changed()
-    })?;
+        let problem = Problem::new(message, postpone)
+            .or(Remedy::again_with("--keep-changes").to("disable them without that check"));
+        let may_have_data = disabled.iter().any(|name| !is_packaged(name));
+        return Ok(Vec::from_iter(may_have_data.then(|| problem.nothing_changed())));
+    }
+    // K3s defines that kind before it deploys anything.
     let losses: Vec<_> =
-        items(&addons, "/items").iter().filter_map(|it| loss(it, disabled)).collect();
+        observation.objects(ADDONS)?.iter().filter_map(|addon| loss(addon, &disabled)).collect();
     if losses.is_empty() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let message = format!(
         "with the new entries of `disable`, K3s would delete manifests and all their objects\n{}",
@@ -56,24 +50,12 @@ pub(super) async fn check(run: &mut Run<'_>, disabled: &[String]) -> Result<(), 
         .then(Remedy::manual("on each server, create an empty file with the manifest's name and the further suffix `.skip`"))
         .to("keep the objects, but stop K3s from applying them");
     let accept = Remedy::again_with("--keep-changes").to("delete them with their data");
-    Err(Refusal::new(message, skip).or(accept).nothing_changed().into())
+    Ok(vec![Problem::new(message, skip).or(accept).nothing_changed()])
 }
 
 /// An empty name is a separator in the value of `disable`.
 fn is_packaged(name: &str) -> bool {
     name.is_empty() || PACKAGED_COMPONENTS.contains(&name)
-}
-
-/// Returns the list of the Addons. K3s defines that kind before it deploys anything.
-async fn read(run: &mut Run<'_>) -> Result<Json, ApiError> {
-    match api::ask(run, ApiQuery::Get(ADDONS.to_owned())).await? {
-        ApiAnswer::Response(Ok(body)) => {
-            serde_json::from_str(&body.0).map_err(|_| api::unexpected_reply())
-        }
-        ApiAnswer::Response(Err(error)) if error.is("NotFound") => Ok(Json::Null),
-        ApiAnswer::Response(Err(error)) => Err(error),
-        _ => Err(api::unexpected_reply()),
-    }
 }
 
 /// Describes the data of `addon`, if `disabled` covers it.

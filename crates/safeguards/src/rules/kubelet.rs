@@ -1,6 +1,8 @@
 //! Refuses the restart of a kubelet that would end its running pods, for its new limits or its Node's labels,
 //! and the restart of a node that would lose its kubelet.
 
+use super::{Intent, Observation, RestartKind, Verdict, node_changes, notice};
+use crate::survey::components::KUBELET;
 use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::k3s::ComponentSettings;
@@ -8,9 +10,10 @@ use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, KubeletRestart, PodRejecti
 use k3sup_rs_core::advice::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
-use crate::Run;
-use crate::transaction::api;
 use k3sup_rs_cluster::change_plan::list;
+use k3sup_rs_core::observed::ReadError;
+use crate::survey::components::file_destinations;
+use k3sup_rs_core::problem::Problem;
 
 const MAX_PODS: &str = "max-pods";
 const SYSCTLS: &str = "allowed-unsafe-sysctls";
@@ -25,14 +28,14 @@ const K3S_SYSCTLS: [&str; 2] = ["net.ipv4.ip_forward", "net.ipv6.conf.all.forwar
 
 /// What applies to a kubelet in place of a setting that the inventory lacks.
 #[derive(Clone, Copy)]
-pub(super) struct Defaults {
-    pub(super) is_k3s: bool,
+struct Defaults {
+    is_k3s: bool,
     /// Whether the inventory gives it no further file, which might have the setting.
-    pub(super) are_certain: bool,
+    are_certain: bool,
 }
 
 /// Returns the limits that the kubelet of `node` gets with the settings `after`, as far as they are new.
-pub(super) fn restart(
+fn restart(
     node: &str,
     before: &ComponentSettings,
     after: &ComponentSettings,
@@ -80,78 +83,104 @@ fn sysctls(kubelet: &ComponentSettings, defaults: Defaults) -> Vec<String> {
     own.chain(given.into_iter().flatten()).collect()
 }
 
-/// Returns the pods that the `restarts` would end. Without an answer, the verification of each node decides.
-async fn rejections(run: &mut Run<'_>, restarts: Vec<KubeletRestart>) -> Vec<PodRejection> {
-    // The restart may be the repair of the API.
-    let mut servers = run.hosts.iter().filter(|host| host.is_server());
-    let has_api = servers.any(|host| run.cluster.view(host).is_some_and(|view| view.ready));
-    if restarts.is_empty() || !has_api {
-        return Vec::new();
-    }
-    match api::ask(run, ApiQuery::Readmission(restarts)).await {
-        Ok(ApiAnswer::PodRejections(rejections)) => rejections,
-        _ => Vec::new(),
-    }
-}
-
-fn warn(run: &Run<'_>, rejections: &[PodRejection]) {
-    for PodRejection { node, problem, step, .. } in rejections {
-        run.context.warn(format!("when {node} restarts, {problem}; to avoid that, {step}"));
-    }
-}
-
-/// Names the pods that the `restarts` would end.
-pub(in crate::envelope) async fn warn_of_rejections(
-    run: &mut Run<'_>,
-    restarts: Vec<KubeletRestart>,
-) {
-    let rejections = rejections(run, restarts).await;
-    warn(run, &rejections);
-}
-
-/// Fails if the `restarts` would end pods. It only warns of a replica that moves to another node.
-pub(in crate::envelope) async fn refuse_rejections(
-    run: &mut Run<'_>,
-    restarts: Vec<KubeletRestart>,
-) -> Result<(), Failure> {
-    let (survivable, outages): (Vec<_>, Vec<_>) =
-        rejections(run, restarts).await.into_iter().partition(|it| it.is_survivable);
-    if outages.is_empty() {
-        warn(run, &survivable);
-        return Ok(());
-    }
-    let lines: Vec<_> = outages.iter().map(|it| format!("{}: {}", it.node, it.problem)).collect();
-    let message = format!("these kubelets would not keep their running pods\n{}", lines.join("\n"));
-    let steps: BTreeSet<String> = outages.into_iter().map(|it| it.step).collect();
-    let remedy = steps.into_iter().map(Remedy::manual).fold(Remedy::default(), Remedy::then);
-    Err(Refusal::new(run.context.masker.mask(&message), remedy.then_again())
-        .or(Remedy::again_with("--keep-changes").to("end those pods"))
-        .nothing_changed()
-        .into())
-}
-
-/// Fails if one of the `restarting` nodes loses its kubelet while pods run on it, because nothing would move them.
-/// A node that has lost it earlier has no ready pods.
-pub(super) async fn refuse_stranded_pods(
-    run: &mut Run<'_>,
-    restarting: &[String],
-) -> Result<(), Failure> {
-    for host in restarting {
-        if run.cluster.has_kubelet(host) {
+/// Returns the kubelets that restart with new settings, and notices about those settings.
+fn with_new_settings(
+    intent: &Intent,
+    observation: &Observation<'_, '_>,
+) -> Result<(Vec<KubeletRestart>, Vec<Problem>), ReadError> {
+    let (mut restarts, mut notices) = (Vec::new(), Vec::new());
+    for node in node_changes::of(intent, observation)? {
+        // A new release comes with a drain.
+        if !node.has_kubelet || !intent.restarts(node.host) || observation.gets_release(node.host) {
             continue;
         }
-        let query = ApiQuery::ReadyMovablePods(run.cluster.node_name(host).to_owned());
-        let Ok(ReadResult::Names(Some(pods))) = api::read(run, query).await else { continue };
+        let (name, [before, after]) = (node.host.name(), node.component(KUBELET));
+        for flag in after.overriding_flags() {
+            let message = format!(
+                "`{flag}` in `{KUBELET}` overrides the same setting in `kubelet_config`; remove one of them"
+            );
+            notices.push(notice(message).on(name));
+        }
+        let files = file_destinations(node.host);
+        let defaults = Defaults {
+            is_k3s: observation.is_k3s(),
+            are_certain: !["kubelet.conf.d", "config.yaml.d"]
+                .iter()
+                .any(|folder| files.contains(folder))
+                && ["config", "config-dir"].iter().all(|flag| after.value(flag).is_none()),
+        };
+        restarts.push(restart(observation.cluster().node_name(name), &before, &after, defaults));
+    }
+    Ok((restarts, notices))
+}
+
+/// Fails if restarted kubelets would end pods. It only warns of a replica that moves to another node.
+pub(super) fn keeps_its_pods(intent: &Intent, observation: &Observation<'_, '_>) -> Verdict {
+    let cluster = observation.cluster();
+    let kubelets = observation.hosts().filter(|host| cluster.has_kubelet(host.name()));
+    // A drain has checks of its own, but the only node gets none. It may not need the restart.
+    let is_drained = matches!(intent.restart, RestartKind::Reboot | RestartKind::NewBinary);
+    let (restarts, mut problems) = match intent.restart {
+        RestartKind::NewSettings => with_new_settings(intent, observation)?,
+        RestartKind::Outage => return Ok(Vec::new()),
+        _ if is_drained && kubelets.clone().count() > 1 => return Ok(Vec::new()),
+        _ => {
+            let hosts = kubelets.filter(|host| intent.restarts(host) && observation.is_ready(host));
+            let nodes = hosts.map(|host| cluster.node_name(host.name()).to_owned());
+            (
+                nodes.map(|node| KubeletRestart { node, ..KubeletRestart::default() }).collect(),
+                Vec::new(),
+            )
+        }
+    };
+    if restarts.is_empty() {
+        return Ok(problems);
+    }
+    let rejections = observation.ask(ApiQuery::Readmission(restarts), |answer| match answer {
+        ReadResult::Kubernetes(ApiAnswer::PodRejections(rejections)) => Some(rejections),
+        _ => None,
+    })?;
+    let outages: Vec<_> =
+        rejections.iter().filter(|pod| !pod.is_survivable && !is_drained).collect();
+    if outages.is_empty() {
+        problems.extend(rejections.iter().map(|PodRejection { node, problem, step, .. }| {
+            notice(format!("when {node} restarts, {problem}; to avoid that, {step}"))
+        }));
+        return Ok(problems);
+    }
+    let lines: Vec<_> =
+        outages.iter().map(|pod| format!("{}: {}", pod.node, pod.problem)).collect();
+    let steps: BTreeSet<&String> = outages.iter().map(|pod| &pod.step).collect();
+    let remedy = steps.into_iter().map(Remedy::manual).fold(Remedy::default(), Remedy::then);
+    let problem = Problem::new(lines.join("\n"), remedy.then_again())
+        .headed("these kubelets would not keep their running pods")
+        .or(Remedy::again_with("--keep-changes").to("end those pods"));
+    problems.push(problem.nothing_changed());
+    Ok(problems)
+}
+
+/// Fails if a restarting node loses its kubelet while pods run on it, because nothing would move them.
+/// A node that has lost it earlier has no ready pods.
+pub(super) fn strands_no_pod(intent: &Intent, observation: &Observation<'_, '_>) -> Verdict {
+    let (cluster, mut problems) = (observation.cluster(), Vec::new());
+    for host in
+        intent.restarting.iter().filter(|host| !intent.is_partial && !cluster.has_kubelet(host))
+    {
+        let query = ApiQuery::ReadyMovablePods(cluster.node_name(host).to_owned());
+        let pods = observation.ask(query, |answer| match answer {
+            ReadResult::Names(pods) => pods.as_ref(),
+            _ => None,
+        })?;
         if !pods.is_empty() {
             let message = format!(
                 "`disable-agent` would stop the kubelet of {host} without moving the pods {}",
-                list(&pods)
+                list(pods)
             );
             let remedy = Remedy::manual("remove `disable-agent` from the inventory").then_again();
-            return Err(Refusal::new(message, remedy).nothing_changed().into());
+            problems.push(Problem::new(message, remedy).nothing_changed());
         }
     }
-    Ok(())
+    Ok(problems)
 }
 
 #[cfg(test)]

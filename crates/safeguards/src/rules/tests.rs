@@ -1,0 +1,140 @@
+//! Tests of whole rules, on an inventory and the answers of its hosts. Nothing is contacted.
+
+use k3sup_rs_cluster::change_plan::SettingChange;
+use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_cluster::protocol::{ApiAnswer, ApiBody, ApiQuery, HostError, Read, ReadResult};
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::observed::Observed;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_runner::{Job, Library, Options, reach};
+use serde_json::json;
+
+use super::judge::{conclude, first_answers};
+use super::*;
+use crate::preview::{Offline, assume_facts};
+use crate::{BUILT_INS, policy};
+use k3sup_rs_ansible::inventory::InventoryRequest;
+use k3sup_rs_ansible::inventory::Inventory;
+
+/// The result of a read on any host, or of a query.
+pub(super) type Answer = Result<ReadResult, HostError>;
+
+/// Applies `judge` to the working K3s servers `s1` and `s2`, which have the inventory variables `vars`.
+pub(super) fn apply(
+    judge: Judge,
+    intent: &Intent,
+    vars: &str,
+    of_host: impl Fn(&str, &Read) -> Answer,
+    of_api: impl Fn(&ApiQuery) -> Answer,
+) -> Vec<Problem> {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("inventory.yaml");
+    std::fs::write(
+        &path,
+        format!("servers: {{hosts: {{s1: , s2: }}, vars: {{distribution: k3s, {vars}}}}}"),
+    )
+    .unwrap();
+    let sources = vec![path.display().to_string()];
+    let inventory =
+        Inventory::read(InventoryRequest { sources, ..InventoryRequest::default() }).unwrap();
+    assert_eq!(inventory.distribution, Distribution::K3s);
+    let job = Job {
+        playbook: "",
+        library: Library::built_in(&BUILT_INS),
+        fleet: reach::fleet(&inventory, Secret::default()),
+        options: Options::default(),
+        connector: &Offline,
+        id: String::new(),
+        stamp: String::new(),
+        journal: None,
+        interrupted: std::sync::Arc::default(),
+    };
+    let mut events = Vec::new();
+    let mut run = policy::new_run(job, &mut events).unwrap();
+    assume_facts(&mut run, "s1", "systemd");
+    for host in &mut run.hosts {
+        let view = ClusterView { ready: true, ..ClusterView::default() };
+        let read = run.cluster.locations[host.name()].cluster_read();
+        host.host_state.insert(read, Ok(ReadResult::Cluster(Some(view.into()))));
+    }
+    let mut answers = first_answers(&run, intent);
+    loop {
+        let observation = Observation::new(&run, &answers);
+        let verdict = judge(intent, &observation);
+        let gaps = observation.into_gaps();
+        if gaps.reads.is_empty() && gaps.queries.is_empty() {
+            return conclude(&Rule::new("it", judge), intent, verdict, &gaps);
+        }
+        for (host, read) in gaps.reads {
+            let answer = of_host(&host, &read);
+            answers.hosts.get_mut(&host).unwrap().insert(read, answer);
+        }
+        for query in gaps.queries {
+            let answer = Observed::read("the API", of_api(&query));
+            answers.api.insert(query, answer);
+        }
+    }
+}
+
+fn broken() -> Answer {
+    Err(HostError::other("broken"))
+}
+
+fn restart_of_both() -> Intent {
+    Intent { restarting: vec!["s1".into(), "s2".into()], ..Intent::default() }
+}
+
+#[test]
+fn a_rule_that_ignores_a_failed_read_is_unknown_all_the_same() {
+    let careless: Judge = |_, observation| {
+        drop(observation.objects("/api/v1/pods"));
+        Ok(Vec::new())
+    };
+    for (tolerates_unknowns, severity) in [(false, Severity::Bad), (true, Severity::Unknown)] {
+        let intent = Intent { tolerates_unknowns, ..Intent::default() };
+        let problems = apply(careless, &intent, "", |_, _| broken(), |_| broken());
+        let [problem] = problems.as_slice() else { panic!("{problems:?}") };
+        assert_eq!(
+            (&*problem.message, problem.severity),
+            ("cannot check it: the API: broken", severity)
+        );
+    }
+}
+
+#[test]
+fn an_edit_survives_only_if_every_restarting_server_skips_its_manifest() {
+    let list = json!({ "items": [{ "metadata": {
+        "name": "coredns",
+        "annotations": {
+            "objectset.rio.cattle.io/owner-gvk": "k3s.cattle.io/v1, Kind=Addon",
+            "objectset.rio.cattle.io/owner-name": "coredns",
+        },
+        "managedFields": [{ "manager": "kubectl-edit", "fieldsV1": { "f:data": { "f:Corefile": {} } } }],
+    } }] });
+    let of_api = |_: &ApiQuery| {
+        Ok(ReadResult::Kubernetes(ApiAnswer::Response(Ok(ApiBody(list.to_string())))))
+    };
+    for (skipping, expected) in [(&["s1", "s2"][..], 0), (&["s1"], 1)] {
+        let of_host = |host: &str, _: &Read| {
+            Ok(ReadResult::Path(skipping.contains(&host).then(Default::default)))
+        };
+        assert_eq!(
+            apply(packaged_edits::survive, &restart_of_both(), "", of_host, of_api).len(),
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_new_domain_is_refused_if_the_kubelets_do_not_tell_theirs() {
+    let change = SettingChange { name: "config.cluster-domain".into(), ..SettingChange::default() };
+    let intent = Intent { settings: vec![change], ..restart_of_both() };
+    let problems = apply(
+        domain::stays,
+        &intent,
+        "config: {cluster-domain: new}",
+        |_, _| broken(),
+        |_| broken(),
+    );
+    assert!(problems.iter().any(Problem::is_bad), "{problems:?}");
+}
