@@ -10,8 +10,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{ExitCode, Failure};
-
 const THEN: &str = "; then ";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -226,48 +224,6 @@ impl From<String> for Remedy {
 impl From<Remedy> for String {
     fn from(remedy: Remedy) -> Self {
         remedy.to_string()
-    }
-}
-
-/// The error of a safety check, with at least one way forward. It becomes a [`Failure`] with one
-/// hint for each remedy.
-#[derive(Debug)]
-pub struct Refusal {
-    message: String,
-    remedies: Vec<Remedy>,
-    unchanged: Option<String>,
-}
-
-impl Refusal {
-    /// Creates a refusal. `remedy` is the way that loses the least.
-    pub fn new(message: impl Into<String>, remedy: Remedy) -> Self {
-        debug_assert!(!remedy.is_empty(), "a refusal needs a step");
-        Self { message: message.into(), remedies: vec![remedy], unchanged: None }
-    }
-
-    /// Adds another way, or the remedy for a further obstacle, unless it is given already.
-    pub fn or(mut self, remedy: Remedy) -> Self {
-        if !self.remedies.contains(&remedy) {
-            self.remedies.push(remedy);
-        }
-        self
-    }
-
-    /// Says what was left as it is, such as "no node was stopped". This is the last hint.
-    pub fn unchanged(self, statement: impl Into<String>) -> Self {
-        Self { unchanged: Some(statement.into()), ..self }
-    }
-
-    /// Says that nothing was changed.
-    pub fn nothing_changed(self) -> Self {
-        self.unchanged("nothing was changed")
-    }
-}
-
-impl From<Refusal> for Failure {
-    fn from(Refusal { message, remedies, unchanged }: Refusal) -> Self {
-        let hints = remedies.into_iter().map(String::from).chain(unchanged).collect();
-        Self { code: ExitCode::Refused, message, hints }
     }
 }
 

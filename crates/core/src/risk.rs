@@ -1,14 +1,8 @@
-//! Harm that a command foresees, and the only way past it: the user's consent to that one risk.
-//!
-//! A [`Harm`] has no text that a caller could print as a warning. It becomes a refusal, unless the
-//! user has accepted its risk by name or at a terminal. Silence and `--yes` accept nothing.
-
-use std::collections::BTreeSet;
+//! The risks that a user can accept, each by its own option or at a terminal.
 
 use serde::{Deserialize, Serialize};
 
-use crate::advice::{Refusal, Remedy};
-use crate::error::{ExitCode, Failure};
+use crate::advice::Remedy;
 
 /// A risk that the user can accept. Each has an option of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -94,51 +88,5 @@ impl Risk {
             ),
         };
         Wording { option, condition, question }
-    }
-}
-
-/// A wrong result, a loss or a leak that would follow if the command went on.
-#[derive(Debug)]
-#[must_use = "a harm stops the command, unless the user consents"]
-pub struct Harm {
-    risk: Risk,
-    refusal: Refusal,
-}
-
-impl Harm {
-    /// `refusal` describes the harm, and the ways that avoid it.
-    pub fn new(risk: Risk, refusal: Refusal) -> Self {
-        Self { risk, refusal }
-    }
-
-    /// Returns the refusal, with the option that accepts the risk.
-    pub fn into_failure(self) -> Failure {
-        let Wording { option, condition, .. } = self.risk.wording();
-        self.refusal.or(Remedy::again_with(option).when(condition)).into()
-    }
-
-    /// Fails unless the risk is among the `accepted` ones, or the user says yes. `ask` returns
-    /// `None` if nobody can answer. `note` records what an option has accepted.
-    pub fn require_consent(
-        self,
-        accepted: &BTreeSet<Risk>,
-        ask: impl FnOnce(&str) -> Option<String>,
-        note: impl FnOnce(String),
-    ) -> Result<(), Failure> {
-        let (risk, refusal) = (self.risk, self.into_failure());
-        if accepted.contains(&risk) {
-            note(format!("accepted: {}", refusal.message));
-            return Ok(());
-        }
-        let answer = ask(&format!("{}\n{} [y/N]", refusal.message, risk.wording().question));
-        match answer.map(|it| it.trim().to_ascii_lowercase()).as_deref() {
-            None => Err(refusal),
-            Some("y" | "yes") => Ok(()),
-            Some(_) => Err(Failure {
-                code: ExitCode::Declined,
-                message: "not confirmed".into(),
-                ..refusal
-            }),
-        }
     }
 }

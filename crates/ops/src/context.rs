@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::{Inventory, ValidationLevel};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::risk::{Harm, Risk};
+use k3sup_rs_core::problem::Problem;
+use k3sup_rs_core::risk::Risk;
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions, ProgressCallback};
 use k3sup_rs_runner::waiter::WaitContext;
 use k3sup_rs_runner::{Library, PlayDefaults, SharedSearchPaths};
@@ -240,7 +241,7 @@ impl Context {
 
     /// Fails unless the user accepts `harm`. A check, and an operation that is not to ask, end as an
     /// unattended one would.
-    pub(crate) fn require_consent(&self, harm: Harm) -> Result<(), Failure> {
+    pub(crate) fn require_consent(&self, harm: Problem) -> Result<(), Failure> {
         let may_ask = !self.options.check && !self.options.assume_yes;
         let ask = |question: &str| may_ask.then(|| self.ask(question, true)).flatten();
         let note = |note| self.warning(&format!("warning: {note}"));

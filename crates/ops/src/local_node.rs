@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_cluster::protocol::KubernetesApi;
 use k3sup_rs_cluster::view::CertificateView;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, SUPERVISOR_PORT};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_kube::{Client, LocalTransport, credentials};
 use k3sup_rs_node::node::agent::is_registered;
@@ -94,7 +95,7 @@ fn to_failure(error: &ClientError) -> Failure {
             let remedy = Remedy::manual(
                 "remove that cause, and complete the previous stage on every server",
             );
-            Refusal::new(failure.message, remedy.then_again()).into()
+            Problem::new(failure.message, remedy.then_again()).into()
         }
         ClientError::Http { .. } => failure.hint(
             "check that the node is running; `--server` sets its address and `--data-dir` \

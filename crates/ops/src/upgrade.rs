@@ -4,8 +4,9 @@ use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore};
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_runner::reach::fleet;
@@ -101,7 +102,7 @@ async fn upgrade_nodes(
         let message = "no snapshot is saved of SQLite or an external datastore";
         let backup = Remedy::manual("back up the datastore yourself");
         let remedy = backup.then(Remedy::again_with("--no-snapshot"));
-        return Err(Refusal::new(message, remedy).nothing_changed().into());
+        return Err(Problem::new(message, remedy).nothing_changed().into());
     }
     if !options.check {
         let target_nodes = options.limit.as_deref().unwrap_or("all nodes");

@@ -19,15 +19,14 @@ use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::Read;
 use k3sup_rs_cluster::safety::{SafetyRule, describe};
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::advice::Refusal;
 use k3sup_rs_core::error::ExitCode;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::Provisioner;
 use k3sup_rs_distribution::RunHost;
 use k3sup_rs_runner::event::Event;
-use k3sup_rs_runner::variables::vars::PlayVars;
 use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::variables::vars::PlayVars;
 
 /// The maximum size of a fence file to read.
 const FENCE_BYTES_MAX: u64 = 64 * 1024;
@@ -175,7 +174,7 @@ impl ClusterRun for Run<'_> {
         let Some(first) = findings.first() else { return Ok(()) };
         let lines: Vec<String> = findings.iter().map(describe).collect();
         let message = self.context.masker.mask(&format!("not safe: {}", lines.join("\n")));
-        Err(Refusal::new(message, first.remedy.clone()).into())
+        Err(Problem::new(message, first.remedy.clone()).into())
     }
 
     fn report_findings(&self, findings: &[Problem<SafetyRule>], refuses: bool) {

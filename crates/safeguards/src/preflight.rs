@@ -20,21 +20,21 @@ use super::survey::SurveyDepth;
 use super::{Phase, Run};
 use crate::cluster::ClusterState;
 use crate::envelope::changed_settings;
-use crate::rules::{self, Intent, RestartKind};
-use k3sup_rs_inventory::Inventory;
 use crate::health::kubernetes_health;
 use crate::observe::ClusterRun as _;
 use crate::phases::has_phase;
 use crate::phases::virtual_ip::virtual_ip_findings;
 use crate::policy::new_run;
+use crate::rules::{self, Intent, RestartKind};
 use crate::survey::inspection::inspect_hosts;
 use crate::survey::{differences, safety_findings, survey};
 use crate::token::token_findings;
+use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_runner::Job;
 use k3sup_rs_runner::context::RunContext;
 use k3sup_rs_runner::event::{Event, EventSink};
 use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_core::problem::Problem;
 
 /// The purpose of a survey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -169,9 +169,11 @@ const OTHERS: &[(&str, &[Reason])] = &[
 /// The daemons create their refusals from the exit code, because they print etcd's own advice.
 const DAEMONS: &str = "node/";
 
-/// The files that name the exit code in order to define it for a `Refusal` or a finding.
-const DEFINITIONS: [&str; 3] =
-    ["core/src/advice.rs", "core/src/problem.rs", "core/src/problem/stop.rs"];
+/// These create the obstacles to a drain, which end in one refusal of the driver.
+const OBSTACLES: [&str; 3] = ["kube/", "/fake/", "/host_paths.rs"];
+
+/// The files that name the exit code in order to define it for a `Problem`.
+const DEFINITIONS: [&str; 2] = ["core/src/problem.rs", "core/src/problem/stop.rs"];
 
 /// Returns the text of the Rust files below `directory`, by their paths in it.
 pub(super) fn sources(directory: &str) -> BTreeMap<String, String> {
@@ -204,16 +206,18 @@ fn every_refusal_is_followed_or_has_a_reason() {
     let mut unlisted: BTreeSet<_> = followed().map(|it| it.source).collect();
     unlisted.extend(OTHERS.iter().map(|(file, _)| file));
     let mut problems = Vec::new();
-    for (file, code) in &product() {
+    let mut files = product();
+    files.retain(|file, _| !OBSTACLES.iter().any(|part| file.contains(part)));
+    for (file, code) in &files {
         let creates = |line: &&str| {
             line.contains("ExitCode::Refused") && !line.contains("== ExitCode::Refused")
         };
         let untyped = code.lines().filter(creates).count();
-        let mut sites = code.matches("Refusal::new(").count();
+        let mut sites = code.matches("Problem::new(").count();
         if file.starts_with(DAEMONS) {
             sites += untyped;
         } else if untyped > 0 && !DEFINITIONS.contains(&file.as_str()) {
-            problems.push(format!("{file} creates a refusal without `Refusal::new`"));
+            problems.push(format!("{file} creates a refusal without `Problem::new`"));
         }
         let others = OTHERS.iter().filter(|(it, _)| it == file).map(|(_, all)| all.len());
         let listed = followed().filter(|it| it.source == file).count() + others.sum::<usize>();

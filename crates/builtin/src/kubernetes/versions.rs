@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, Version, check_kubernetes_skew};
 use k3sup_rs_cluster::safety::node_of;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::{RunHost, RunState};
 use k3sup_rs_protocol::ReadResult;
 use k3sup_rs_protocol::layout::Role;
@@ -116,7 +117,7 @@ pub(super) fn check_unchanged(run: &dyn RunState, is_enabled: bool) -> Result<()
                 format!("{name} runs Kubernetes {current}, but the inventory has {target}");
             let upgrade =
                 Remedy::run("upgrade").which("changes the version, with a snapshot and drains");
-            let mut refusal = Refusal::new(message, upgrade);
+            let mut refusal = Problem::new(message, upgrade);
             // In the middle of an upgrade, the old version would be refused too.
             if run
                 .hosts()

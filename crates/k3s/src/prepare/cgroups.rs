@@ -5,8 +5,9 @@
 
 use k3sup_rs_cluster::checks::requirements::accepts_cgroup_v1;
 use k3sup_rs_cluster::rolling::skew::Version;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::{RunHost, RunState};
 use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_protocol::layout::Layout;
@@ -57,7 +58,7 @@ impl ReleasePlanner<'_> {
             .then(Remedy::up().which("applies it before any upgrade"))
             .then_again()
             .to("stay on cgroup v1");
-        Err(Refusal::new(message, boot.then_again()).or(stay).nothing_changed().into())
+        Err(Problem::new(message, boot.then_again()).or(stay).nothing_changed().into())
     }
 
     /// Returns the layout of `host` if it has a kubelet on cgroup v1 that is new, or crosses 1.35,

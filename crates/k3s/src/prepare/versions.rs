@@ -4,8 +4,9 @@
 
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore, Version, is_newer};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::{NodeReads as _, RunHost, RunState};
 use k3sup_rs_protocol::layout::{Layout, Role};
 use k3sup_rs_protocol::view::{Datastore, DiskView, NodeView};
@@ -319,7 +320,7 @@ fn unknown_version_failure() -> Failure {
         "the servers have cluster data, but no K3s binary remains from which to read its version";
     let remedy =
         Remedy::manual("set `k3s_version` in the inventory to the version that the cluster ran");
-    Refusal::new(message, remedy.then_again()).nothing_changed().into()
+    Problem::new(message, remedy.then_again()).nothing_changed().into()
 }
 
 #[cfg(test)]

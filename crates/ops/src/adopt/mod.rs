@@ -9,8 +9,9 @@ pub use discover::RunningCluster;
 use discover::discover;
 use k3sup_rs_ansible::inventory::{Inventory, InventoryDocument, InventorySources};
 use k3sup_rs_ansible::template::with_templates_disabled;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::secret::{Secret, is_secret_name};
 use k3sup_rs_core::yaml;
 use k3sup_rs_k3s::adopted;
@@ -60,7 +61,7 @@ pub async fn adopt(context: &Context, request: &AdoptRequest) -> Result<AdoptOut
     if path.exists() && !request.overwrite {
         let choose = Remedy::manual("choose another file with `--file`").then_again();
         let overwrite = Remedy::again_with("--overwrite").to("replace it");
-        return Err(Refusal::new(format!("{file} already exists"), choose).or(overwrite).into());
+        return Err(Problem::new(format!("{file} already exists"), choose).or(overwrite).into());
     }
     let connections: Result<Vec<_>, Failure> =
         request.hosts.iter().map(|host| request.connection(host)).collect();

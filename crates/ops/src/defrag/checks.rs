@@ -1,8 +1,9 @@
 //! The preconditions of `defrag`, and its advice when they fail. Performs no I/O.
 
 use k3sup_rs_cluster::protocol::{HostErrorKind, StoreStatus};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 
 use crate::client::{ClientError, ErrorCause};
 use crate::distribution::Descriptor;
@@ -30,7 +31,7 @@ pub(super) fn preconditions(
             .which("names the corrupt member and the command that replaces it")
             .then(Remedy::manual("run that command"))
             .then_again();
-        return Err(Refusal::new("the store has a CORRUPT alarm", remedy).into());
+        return Err(Problem::new("the store has a CORRUPT alarm", remedy).into());
     }
     let voters = members.first().map_or_default(|member| member.voters.as_slice());
     if members.iter().any(|member| voters.iter().all(|(id, _)| *id != member.id)) {
@@ -38,7 +39,7 @@ pub(super) fn preconditions(
             .which("shows which cluster each server belongs to")
             .then(Remedy::manual("follow its advice"))
             .then_again();
-        return Err(Refusal::new("the servers belong to different clusters", remedy).into());
+        return Err(Problem::new("the servers belong to different clusters", remedy).into());
     }
     let absent = voters.iter().filter(|(id, _)| members.iter().all(|member| member.id != *id));
     let absent: Vec<&str> = absent.map(|(_, name)| name.as_str()).collect();
@@ -51,7 +52,7 @@ pub(super) fn preconditions(
     };
     if absent.len() * 2 >= voters.len() {
         let start = Remedy::up().which("starts the servers that are down").then_again();
-        return Err(Refusal::new(message("compacting needs a quorum"), start).into());
+        return Err(Problem::new(message("compacting needs a quorum"), start).into());
     }
     // A full store refuses writes anyway, so there is no availability left to protect.
     if !force && !members.iter().any(|member| member.is_full) {
@@ -59,7 +60,7 @@ pub(super) fn preconditions(
             "a member is down, and defragmenting makes each other member unavailable in turn";
         let start = Remedy::up().to("start the member first").then_again();
         let force = Remedy::again_with("--force").to("defragment the others anyway");
-        return Err(Refusal::new(message(reason), start).or(force).into());
+        return Err(Problem::new(message(reason), start).or(force).into());
     }
     Ok(vec![format!("not defragmented: {names}; run this again when all members are up")])
 }
@@ -78,7 +79,7 @@ pub(super) fn check_free_space(
     let message =
         format!("{server}: defragmenting needs {needed} of free disk space, it has {free}");
     let remedy = Remedy::manual(format!("free some space on {server}, for example old snapshots"));
-    Err(Refusal::new(message, remedy.then_again()).unchanged("no member was defragmented").into())
+    Err(Problem::new(message, remedy.then_again()).unchanged("no member was defragmented").into())
 }
 
 /// Checks the quota of a defragmented member: an error if it is still full, a warning if it is

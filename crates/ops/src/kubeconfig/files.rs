@@ -5,9 +5,10 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files::write_private;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::{fs, yaml};
 use k3sup_rs_k3s::kubeconfig::{foreign_context, merge, parse, split_among};
 use serde_json::Value as Json;
@@ -49,7 +50,7 @@ pub fn merge_into_list(paths: &[PathBuf], config: &Json, switch: bool) -> Result
             shell_words::quote(&files.to_string_lossy()),
             shell_words::quote(context)
         );
-        return Err(Refusal::new(message, Remedy::again_with("--context NAME").to("keep both"))
+        return Err(Problem::new(message, Remedy::again_with("--context NAME").to("keep both"))
             .or(Remedy::manual(delete).then_again().when("that cluster no longer exists"))
             .nothing_changed()
             .into());

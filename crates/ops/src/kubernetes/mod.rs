@@ -13,8 +13,9 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiBody, ApiError, ApiRequest, ApiVerb, Change, KubernetesApi,
 };
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_kube::{Client, Transport};
 use k3sup_rs_runner::reach::InventoryConnector;
@@ -58,7 +59,7 @@ pub(crate) fn require_other_api_server(
     let message = format!("no server besides {} runs the API", names.join(" and "));
     let remedy =
         Remedy::manual("first add a `control-plane` server to the inventory").then(Remedy::up());
-    Err(Refusal::new(message, remedy.then_again()).nothing_changed().into())
+    Err(Problem::new(message, remedy.then_again()).nothing_changed().into())
 }
 
 /// Returns the servers that run the store, or connect to an external one.

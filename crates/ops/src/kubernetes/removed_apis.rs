@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::rolling::skew::Version;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_kube::Client;
 use k3sup_rs_kube::removed_apis::in_use;
 use k3sup_rs_runner::reach::InventoryConnector;
@@ -46,7 +47,7 @@ pub(crate) async fn check(
 }
 
 fn refuse(message: String, remedy: Remedy) -> Failure {
-    Refusal::new(message, remedy.then_again())
+    Problem::new(message, remedy.then_again())
         .or(Remedy::again_with("--allow-removed-apis").to("upgrade anyway"))
         .nothing_changed()
         .into()

@@ -13,7 +13,7 @@ use k3sup_rs_cluster::protocol::Maintenance;
 use k3sup_rs_cluster::rolling::gates;
 use k3sup_rs_cluster::safety::{SafetyRule, describe, node_of};
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::settings::configured_address;
@@ -214,7 +214,7 @@ fn would_rejoin(inventory: &Inventory, name: &str, impact: &RemovalImpact) -> Fa
         "{name} is a running server whose host {obstacle}, so it would rejoin after its removal"
     );
     let remedy = Remedy::manual(format!("{fix}{alternative}")).then_again();
-    Refusal::new(message, remedy).nothing_changed().into()
+    Problem::new(message, remedy).nothing_changed().into()
 }
 
 /// Lets runs on `inventory` change the K3s of the hosts that are `joining` and of no other member:
@@ -280,7 +280,7 @@ async fn is_reachable(inventory: &Inventory, connector: &InventoryConnector, nam
 /// Converts a safety finding into the failure that stops a command.
 pub(crate) fn refused(finding: &Problem<SafetyRule>) -> Failure {
     let message = format!("the operation is not safe: {}", describe(finding));
-    Refusal::new(message, finding.remedy.clone()).into()
+    Problem::new(message, finding.remedy.clone()).into()
 }
 
 impl LeavingNode {

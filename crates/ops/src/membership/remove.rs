@@ -2,8 +2,9 @@
 
 use k3sup_rs_ansible::inventory::{HostMention, Inventory};
 use k3sup_rs_cluster::safety::SafetyRule;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_kube::maintenance::pinned_workloads;
 use k3sup_rs_kube::retry;
 
@@ -108,13 +109,13 @@ async fn find_pinned(
 }
 
 /// Returns the refusal for the `pinned` applications, if there are any.
-fn refuse_outage(pinned: &[String]) -> Option<Refusal> {
+fn refuse_outage(pinned: &[String]) -> Option<Problem> {
     let message = format!(
         "{} would stay down, because selectors or taints allow no node that remains",
         pinned.join(", ")
     );
     let step = "change the `nodeSelector`, affinity or tolerations, or give another node the labels that they select";
-    let refusal = Refusal::new(message, Remedy::manual(step).then_again())
+    let refusal = Problem::new(message, Remedy::manual(step).then_again())
         .or(Remedy::again_with("`--drain-force`").to("accept the outage"));
     (!pinned.is_empty()).then_some(refusal)
 }

@@ -16,7 +16,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::checks::{
     ClusterFacts, Finding, HostObservation, acknowledge, acknowledgement_problem, refuse_start,
 };
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::{Check, Problem, Severity, Subject};
 use k3sup_rs_core::yaml::report;
@@ -247,7 +247,7 @@ fn refuse_foreign_data(cluster: &ClusterFacts, name: &str) -> Result<(), Failure
     let message =
         format!("the new host {address} has the data of another cluster in {}", host.data_dir);
     let remedy = Remedy::manual("uninstall that node first, or choose another host").then_again();
-    Err(Refusal::new(message, remedy).nothing_changed().into())
+    Err(Problem::new(message, remedy).nothing_changed().into())
 }
 
 /// A sink that reports only warnings immediately. Everything else is reported in the findings.

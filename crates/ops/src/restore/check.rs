@@ -2,8 +2,9 @@
 //! in `--leave-out` to continue without it.
 
 use k3sup_rs_cluster::restore::RestoreServerState;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 
 use super::job::RestoreJob;
 use super::servers::RestoreServers;
@@ -52,7 +53,7 @@ pub(super) fn refuse_reachable_left_out(
         host.name
     );
     let remedy = Remedy::manual("remove --leave-out, or power off the host").then_again();
-    Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into())
+    Err(Problem::new(message, remedy).unchanged(UNTOUCHED).into())
 }
 
 /// Runs all checks without changing anything, and returns notes for the user.
@@ -102,7 +103,7 @@ pub(super) async fn run_checks(
             }
             (None, Ok(())) => continue,
         };
-        let refusal = Refusal::new(format!("{name}: {reason}"), Remedy::manual(step).then_again());
+        let refusal = Problem::new(format!("{name}: {reason}"), Remedy::manual(step).then_again());
         return Err(refusal.unchanged(UNTOUCHED).into());
     }
     let serving_view = servers.connected.iter().find_map(|server| {

@@ -1,8 +1,9 @@
 //! The harm that a restore of K3s does besides reverting data.
 
 use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_core::advice::{Refusal, Remedy};
-use k3sup_rs_core::risk::{Harm, Risk};
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::problem::Problem;
+use k3sup_rs_core::risk::Risk;
 use k3sup_rs_node::node::snapshots::api::rfc3339;
 use serde_json::Value as Json;
 
@@ -14,7 +15,7 @@ use crate::operation::OperationSpec;
 use crate::snapshot::s3_checks::Folder;
 
 /// K3s takes its CAs from the datastore, so the certificates that a rotation has revoked would count again.
-pub(super) fn old_cas(job: &RestoreJob<'_>, snapshot: &SelectedSnapshot) -> Option<Harm> {
+pub(super) fn old_cas(job: &RestoreJob<'_>, snapshot: &SelectedSnapshot) -> Option<Problem> {
     let rotated = job.operation.envelope.last_start_of(OperationSpec::ROTATE_CA)?;
     let is_older = snapshot.view.created_unix_s <= rotated;
     (is_older && job.inventory.distribution == Distribution::K3s).then(|| {
@@ -23,7 +24,7 @@ pub(super) fn old_cas(job: &RestoreJob<'_>, snapshot: &SelectedSnapshot) -> Opti
             rfc3339(rotated)
         );
         let remedy = Remedy::run("snapshot ls").to("find a later snapshot");
-        Harm::new(Risk::OldCas, Refusal::new(message, remedy).unchanged(UNTOUCHED))
+        Problem::new(message, remedy).unchanged(UNTOUCHED).accepted_as(Risk::OldCas)
     })
 }
 
@@ -32,7 +33,7 @@ pub(super) fn shared_folder(
     servers: &RestoreServers<'_>,
     snapshot: &SelectedSnapshot,
     Folder { url, .. }: &Folder,
-) -> Option<Harm> {
+) -> Option<Problem> {
     let own: Vec<&String> = servers.connected.iter().flat_map(|it| &it.facts.addresses).collect();
     let former = other_servers(&snapshot.volumes.nodes, &own)?.join(", ");
     let message = format!(
@@ -42,17 +43,17 @@ pub(super) fn shared_folder(
 }
 
 /// A snapshot whose servers cannot be read may be that of such an original too.
-pub(super) fn unknown_servers(reason: &str, Folder { url, .. }: &Folder) -> Harm {
+pub(super) fn unknown_servers(reason: &str, Folder { url, .. }: &Folder) -> Problem {
     let message = format!(
         "the snapshot's servers cannot be read ({reason}); if they are other hosts and still run, the restored cluster would delete their snapshots in {url}"
     );
     drill_in_folder(message, url)
 }
 
-fn drill_in_folder(message: String, url: &str) -> Harm {
+fn drill_in_folder(message: String, url: &str) -> Problem {
     let separate = format!("set another `snapshot.s3.folder`, and restore the snapshot {url}/NAME");
-    let refusal = Refusal::new(message, Remedy::manual(separate).when("this is a drill"));
-    Harm::new(Risk::SharedFolder, refusal.unchanged(UNTOUCHED))
+    let refusal = Problem::new(message, Remedy::manual(separate).when("this is a drill"));
+    refusal.unchanged(UNTOUCHED).accepted_as(Risk::SharedFolder)
 }
 
 /// Returns the addresses of the servers among `nodes`, if there are any and none is among `own`.

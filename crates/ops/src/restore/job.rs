@@ -9,9 +9,10 @@ use k3sup_rs_cluster::fence::{Fence, FenceOperation, FenceStage, backup_dir_name
 use k3sup_rs_cluster::k3s::token::short_hash;
 use k3sup_rs_cluster::restore;
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_runner::OperationLock;
 
 use super::check::UNTOUCHED;
@@ -249,7 +250,7 @@ impl RestoreJob<'_> {
             restore::RestoreBlocker::OtherFence { .. } => {
                 let remedy = Remedy::manual("wait until the other run has ended")
                     .then(Remedy::run("restore --resume").which("continues the newest operation"));
-                Refusal::new(message, remedy).into()
+                Problem::new(message, remedy).into()
             }
         };
         if has_started { failure } else { failure.hint(UNTOUCHED) }

@@ -35,8 +35,9 @@ mod volumes;
 use job::RestoreJob;
 use k3sup_rs_cluster::fence::{Fence, FenceOperation};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState, find_unfinished_intent};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 pub use release::undo_upgrade;
 pub use request::{RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
 use rollback::undo_last;
@@ -173,12 +174,12 @@ async fn recover_quorum(
     if let Some(intent) = find_unfinished_intent(&states, &now) {
         if intent.operation != FenceOperation::Recover {
             let message = format!("restore {} is unfinished", intent.id);
-            return Err(Refusal::new(message, finish_remedy(&states)).into());
+            return Err(Problem::new(message, finish_remedy(&states)).into());
         }
         if is_other_source(&intent.first) {
             let message = format!("an unfinished recovery has already reset {}", intent.first);
             let remedy = Remedy::run("recover").which("continues it");
-            return Err(Refusal::new(message, remedy).unchanged(check::UNTOUCHED).into());
+            return Err(Problem::new(message, remedy).unchanged(check::UNTOUCHED).into());
         }
         return continue_unfinished(job, servers, intent).await;
     }
@@ -239,7 +240,7 @@ async fn resume_if_same_snapshot(
     });
     if !is_same_snapshot {
         let message = format!("cannot start a new restore: operation {} is unfinished", intent.id);
-        return Err(Refusal::new(message, finish_remedy(&states)).into());
+        return Err(Problem::new(message, finish_remedy(&states)).into());
     }
     continue_unfinished(job, servers, intent).await
 }

@@ -3,8 +3,9 @@
 use k3sup_rs_cluster::protocol::FileContent;
 use k3sup_rs_cluster::restore::{OLD_CLUSTER_PATH, OldCluster, RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::split_brain::best_view;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 
 use super::check::UNTOUCHED;
 use super::job::RestoreJob;
@@ -79,5 +80,5 @@ pub(super) async fn check_rollback(
     if states.iter().any(|host| host.fence.is_some()) {
         remedy = run_restore("--resume").then(remedy);
     }
-    Err(Refusal::new(format!("cannot roll back: {obstacle}"), remedy).unchanged(UNTOUCHED).into())
+    Err(Problem::new(format!("cannot roll back: {obstacle}"), remedy).unchanged(UNTOUCHED).into())
 }

@@ -3,8 +3,9 @@
 use k3sup_rs_cluster::fence::{Fence, FenceOperation, restore_stamp};
 use k3sup_rs_cluster::protocol::HostErrorKind;
 use k3sup_rs_cluster::restore::{LogEnd, RestoreServerState};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::quorum::quorum;
 
 use super::check::UNTOUCHED;
@@ -20,7 +21,7 @@ pub(super) fn require_no_leader(servers: &RestoreServers<'_>) -> Result<(), Fail
         return Ok(());
     };
     let message = format!("the cluster has quorum: its leader is {leader}");
-    Err(Refusal::new(message, Remedy::up().which("starts stopped servers"))
+    Err(Problem::new(message, Remedy::up().which("starts stopped servers"))
         .or(Remedy::run("restore latest").to("return to the newest snapshot"))
         .unchanged(UNTOUCHED)
         .into())
@@ -115,9 +116,9 @@ impl ServerLogs {
             let message = format!(
                 "{sound} of {voters} servers are reachable and have their data, which is a quorum"
             );
-            let refusal = Refusal::new(message, Remedy::up().which("starts them"));
+            let refusal = Problem::new(message, Remedy::up().which("starts them"));
             let force = self.recover_from_newest().map(|it| it.to("force a recovery"));
-            return Err(force.into_iter().fold(refusal, Refusal::or).unchanged(UNTOUCHED).into());
+            return Err(force.into_iter().fold(refusal, Problem::or).unchanged(UNTOUCHED).into());
         }
         Ok(())
     }
@@ -147,7 +148,7 @@ impl ServerLogs {
         lines.extend_from_slice(&self.damage);
         let restore = || Remedy::run("restore latest").which("restores the newest snapshot");
         let remedy = self.recover_from_newest().unwrap_or_else(restore);
-        Refusal::new(lines.join("\n"), remedy).unchanged(UNTOUCHED).into()
+        Problem::new(lines.join("\n"), remedy).unchanged(UNTOUCHED).into()
     }
 
     fn recover_from_newest(&self) -> Option<Remedy> {

@@ -3,8 +3,9 @@
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::{Var, with_templates_disabled};
 use k3sup_rs_cluster::rolling::skew::Version;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use serde_json::{Map, Value as Json};
 
 use super::check::UNTOUCHED;
@@ -147,7 +148,7 @@ async fn find_snapshot(
         let Some(version) = version.or_else(|| requested.clone()) else {
             let message = format!("the snapshot {name} has no Node, so its version is unknown");
             let remedy = Remedy::manual("name the version from before the upgrade with --to");
-            return Err(Refusal::new(message, remedy.then_again()).unchanged(UNTOUCHED).into());
+            return Err(Problem::new(message, remedy.then_again()).unchanged(UNTOUCHED).into());
         };
         // An upgrade that was continued has saved further snapshots, but so has one that was undone already.
         let is_last = others.is_empty() && Version::parse(&version) < Version::parse(installed);
@@ -171,5 +172,5 @@ async fn find_snapshot(
             "restore one with its version, as docs/operations/upgrade.md shows",
         )),
     };
-    Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into())
+    Err(Problem::new(message, remedy).unchanged(UNTOUCHED).into())
 }

@@ -8,8 +8,9 @@ use k3sup_rs_ansible::inventory::Host;
 use k3sup_rs_cluster::protocol::FileContent;
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 
 use super::check::UNTOUCHED;
 use super::job::RestoreJob;
@@ -51,7 +52,7 @@ impl<'a> RestoreServers<'a> {
             let (name, path) = (&server.name, &server.location.layout.data_dir);
             let message = format!("{name}: `data-dir` is the relative path {path}");
             let remedy = Remedy::manual("make it absolute").then_again();
-            return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
+            return Err(Problem::new(message, remedy).unchanged(UNTOUCHED).into());
         }
         Ok(Self { context: job.context, hosts, connected })
     }

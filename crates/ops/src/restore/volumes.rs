@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_safeguards::volumes::{restores_files, skipped_claims};
 use k3sup_rs_volumes::{BackupChoice, RestoreResult, Volume};
 
@@ -206,7 +207,7 @@ fn refuse_lacking(files: &FileRestore<'_>, claims: &[String]) -> Failure {
     let all: BTreeSet<String> = skipped.chain(claims.iter().cloned()).collect();
     let except = format!("-e volume_restore_except={}", Vec::from_iter(all).join(","));
     let check = Remedy::manual("check the disks and `volume_backup.repository` of their nodes");
-    Refusal::new(message, check.then_again())
+    Problem::new(message, check.then_again())
         .or(Remedy::again_with(&except).when("those files are lost"))
         .into()
 }

@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::snapshots::SnapshotView;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_node::node::snapshots::bundle;
 use k3sup_rs_node::node::snapshots::bundle::{BundleCryptoKey, BundleManifest};
 use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
@@ -188,7 +189,7 @@ fn verify_download(local_path: &Path, selected: &StoredSnapshot) -> Result<Snaps
             .which("shows which are intact")
             .then(Remedy::manual("choose another snapshot"))
             .then_again();
-        return Err(Refusal::new(message, remedy).into());
+        return Err(Problem::new(message, remedy).into());
     }
     view.node.clone_from(&selected.view.node);
     view.location.clone_from(&selected.view.location);
@@ -239,7 +240,7 @@ async fn find_token(
             .when("the snapshot is from before a token rotation");
         let save =
             Remedy::run("snapshot save").then(Remedy::manual("choose `latest`")).then_again();
-        return Err(Refusal::new(message, pass)
+        return Err(Problem::new(message, pass)
             .or(save.to("take a new snapshot"))
             .or(Remedy::manual("fetch with --plain instead of a key").to("do without the token"))
             .into());

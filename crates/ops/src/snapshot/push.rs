@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::protocol::{Change, FileContent};
 use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotName, SnapshotView, check_file_name};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_node::node::snapshots::bundle::BundleManifest;
 use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
 
@@ -127,7 +128,7 @@ async fn upload_and_verify(
         let message = format!("{} already has a different snapshot named {name}", server.name);
         let choose = Remedy::manual("choose another name with --as").then_again();
         let remove = Remedy::run(&format!("snapshot rm {name} --from {}", server.name));
-        return Err(Refusal::new(message, choose)
+        return Err(Problem::new(message, choose)
             .or(remove.then_again().to("replace the existing snapshot"))
             .into());
     }
@@ -145,12 +146,12 @@ async fn upload_and_verify(
 fn check_compatible(view: &SnapshotView, inventory: &Inventory) -> Result<(), Failure> {
     if let Some(problem) = &view.problem {
         let remedy = Remedy::manual("choose an intact copy of the snapshot").then_again();
-        return Err(Refusal::new(problem, remedy).into());
+        return Err(Problem::new(problem, remedy).into());
     }
     if view.unhashed {
         let step = "push a file that `etcd-snapshot save` has written, not a copy of the database";
         return Err(
-            Refusal::new("the snapshot has no hash at its end", Remedy::manual(step)).into()
+            Problem::new("the snapshot has no hash at its end", Remedy::manual(step)).into()
         );
     }
     let descriptor = distribution::describe(inventory.distribution);
@@ -166,7 +167,7 @@ fn check_compatible(view: &SnapshotView, inventory: &Inventory) -> Result<(), Fa
         "this is a snapshot of {snapshot_source}, but the inventory's cluster runs {distribution_name}"
     );
     let remedy = Remedy::manual("push it to a cluster of the distribution that saved it");
-    Err(Refusal::new(message, remedy).into())
+    Err(Problem::new(message, remedy).into())
 }
 
 fn changes(

@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView, expired_snapshots};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::risk::{Harm, Risk};
+use k3sup_rs_core::problem::Problem;
+use k3sup_rs_core::risk::Risk;
 
 use super::error::SnapshotError;
 use super::lineage::Lineage;
@@ -217,8 +218,8 @@ async fn confirm_and_remove(
             ("this cluster".to_owned(), Remedy::run("snapshot save"))
         };
         let message = format!("{} is the last good snapshot of {cluster}", last.view.name);
-        let refusal = Refusal::new(message, remedy.then_again()).nothing_changed();
-        context.require_consent(Harm::new(Risk::LastSnapshot, refusal))?;
+        let refusal = Problem::new(message, remedy.then_again()).nothing_changed();
+        context.require_consent(refusal.accepted_as(Risk::LastSnapshot))?;
     }
     if check {
         return Ok(RemoveOutcome::Planned(SnapshotList {

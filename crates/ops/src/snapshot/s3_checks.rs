@@ -5,10 +5,11 @@ use std::sync::Arc;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_cluster::snapshots::SnapshotView;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::Progress;
@@ -151,7 +152,7 @@ async fn test(
     if let Some(owner) = &result.other_owner {
         let remedy = Remedy::manual("set another `snapshot.s3.folder`").then_again();
         let marker = format!("delete the object {OWNER} in that folder");
-        return Err(Refusal::new(s3_probe::shared_folder(owner), remedy)
+        return Err(Problem::new(s3_probe::shared_folder(owner), remedy)
             .or(Remedy::manual(marker).then_again().when("that cluster no longer exists"))
             .nothing_changed()
             .into());
@@ -199,7 +200,7 @@ pub(crate) async fn before_restore(
     {
         let advice =
             format!("set another `snapshot.s3.folder`, and restore the snapshot {url}/NAME");
-        return Err(Refusal::new(
+        return Err(Problem::new(
             s3_probe::shared_folder(owner),
             Remedy::manual(advice).then_again(),
         )

@@ -1,8 +1,9 @@
 //! Selects the snapshot that a name, or `latest`, stands for.
 
 use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety_snapshot};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 
 /// One copy of a snapshot.
 pub(crate) trait Candidate {
@@ -72,5 +73,5 @@ pub(crate) fn require_latest(found: &str, doubts: &[String]) -> Result<(), Failu
     }
     let message = format!("{found} may not be the latest snapshot\n{}", doubts.join("\n"));
     let remedy = Remedy::manual(format!("name {found} instead of `latest`")).to("use it anyway");
-    Err(Refusal::new(message, remedy).nothing_changed().into())
+    Err(Problem::new(message, remedy).nothing_changed().into())
 }

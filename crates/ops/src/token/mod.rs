@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use archive::{UNKNOWN_ARCHIVE, archive_path, archived};
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::{Token, files, token};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::http::basic;
 use k3sup_rs_safeguards::token::{TokenState, TokenSurvey};
@@ -207,7 +208,7 @@ fn next_token(
     match (local.unfinished(survey)?, requested.map(parse).transpose()?) {
         (Some(pending), Some(requested)) if pending.password != requested.password => {
             let remedy = Remedy::run("token rotate").to("finish that rotation first").then_again();
-            Err(Refusal::new("a rotation to another token is unfinished", remedy).into())
+            Err(Problem::new("a rotation to another token is unfinished", remedy).into())
         }
         (pending, requested) => {
             pending.or(requested).or(local.configured()?).map_or_else(generate, Ok)
@@ -223,13 +224,13 @@ pub(crate) async fn is_rotating(context: &Context, inventory: &Inventory) -> boo
     local.and_then(|it| it.is_rotating(&survey, restarts)).unwrap_or(false)
 }
 
-pub(crate) fn unfinished_rotation() -> Refusal {
+pub(crate) fn unfinished_rotation() -> Problem {
     let message = "a token rotation is unfinished: some hosts may already have the new token";
     let rotate = || Remedy::run("token rotate");
     let remove = Remedy::manual(
         "first take it out with the command `remove`, and delete it from the inventory",
     );
-    Refusal::new(message, rotate().to("finish it").then_again())
+    Problem::new(message, rotate().to("finish it").then_again())
         .or(remove.then(rotate()).when("a host is gone for good"))
 }
 

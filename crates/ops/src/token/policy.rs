@@ -4,9 +4,10 @@ use std::cell::OnceCell;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::inventory::sops::CIPHERTEXT_PREFIX;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_safeguards::token::{TokenPolicy, TokenState, TokenSurvey};
 
@@ -153,7 +154,7 @@ impl RunToken {
         if is_unfinished && !is_repair {
             return Err(repair_remedy(survey)
                 .into_iter()
-                .fold(unfinished_rotation(), Refusal::or)
+                .fold(unfinished_rotation(), Problem::or)
                 .into());
         }
         if let Some(configured) = &self.local.configured {
@@ -163,7 +164,7 @@ impl RunToken {
         {
             let servers = survey.misconfigured.join(", ");
             let message = format!("{servers} could not start again: the token file is wrong");
-            return Err(Refusal::new(message, Remedy::up().which("repairs it").then_again()).into());
+            return Err(Problem::new(message, Remedy::up().which("repairs it").then_again()).into());
         }
         Ok(())
     }
@@ -238,7 +239,7 @@ pub(super) fn unknown_token(survey: &TokenSurvey) -> Failure {
             Remedy::run("token rotate").then_again().when("it is lost"),
         ),
     };
-    Refusal::new(format!("cannot determine the cluster's token: {reason}"), first).or(second).into()
+    Problem::new(format!("cannot determine the cluster's token: {reason}"), first).or(second).into()
 }
 
 #[cfg(test)]

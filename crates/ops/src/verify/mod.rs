@@ -16,8 +16,9 @@ pub(crate) use endpoints::Endpoints;
 use k3sup_rs_ansible::inventory::{Connection, Host, Inventory};
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::drill;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::quorum;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_runner::waiter::Waiter;
@@ -168,7 +169,7 @@ async fn require_quorum(
     if last.is_some_and(|it| it.command == OperationSpec::VERIFY.command && it.exit.is_none()) {
         return Ok(());
     }
-    Err(Refusal::new(message, Remedy::up().which("starts the servers").then_again())
+    Err(Problem::new(message, Remedy::up().which("starts the servers").then_again())
         .or(Remedy::run("recover").when("too many are permanently lost"))
         .unchanged("nothing was stopped")
         .into())

@@ -4,9 +4,10 @@ use std::path::Path;
 
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::risk::{Harm, Risk};
+use k3sup_rs_core::problem::Problem;
+use k3sup_rs_core::risk::Risk;
 use k3sup_rs_safeguards::volumes::restores_files;
 use k3sup_rs_volumes::{
     Backup, BackupChoice, Comparison, NodeState, Request, Restoration, RestoreResult, Volume,
@@ -88,8 +89,8 @@ pub(crate) async fn announce(
     if !stranded.is_empty() {
         let message = format!("no node would have the files of {}", stranded.join(", "));
         let relocate = Remedy::manual("move them to another node, or delete these claims");
-        let refusal = Refusal::new(message, relocate.then_again()).unchanged("no node was changed");
-        context.require_consent(Harm::new(Risk::StrandedData, refusal))?;
+        let refusal = Problem::new(message, relocate.then_again()).unchanged("no node was changed");
+        context.require_consent(refusal.accepted_as(Risk::StrandedData))?;
     }
     Ok(placement.volumes.into_iter().map(|it| it.path).collect())
 }
@@ -111,8 +112,8 @@ async fn without_list(
         if !session.client.list_dir(storage.clone()).await?.is_empty() {
             let message = format!("no node might have the files in {}:{storage}", host.name);
             let repair = Remedy::up().which("starts the API").then_again();
-            let refusal = Refusal::new(message, repair).unchanged("no node was changed");
-            context.require_consent(Harm::new(Risk::StrandedData, refusal))?;
+            let refusal = Problem::new(message, repair).unchanged("no node was changed");
+            context.require_consent(refusal.accepted_as(Risk::StrandedData))?;
         }
     }
     Ok(())
@@ -167,7 +168,7 @@ pub(crate) async fn refuse_outdated_files(
     }
     let message =
         format!("the new host has files of volumes that may be outdated: {}", outdated.join(", "));
-    Err(Refusal::new(message, Remedy::manual("move these directories aside").then_again())
+    Err(Problem::new(message, Remedy::manual("move these directories aside").then_again())
         .or(Remedy::again_with("-e volume_restore=false").to("use them"))
         .unchanged("no node was changed")
         .into())

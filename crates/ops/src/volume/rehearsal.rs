@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_volumes::{Backup, BackupChoice, RepositoryReader};
 use serde::Serialize;
 use tempfile::TempDir;
@@ -156,7 +157,7 @@ fn announce(context: &Context, chosen: &[Located<'_>], scratch: &Path) -> Result
         );
         let step =
             "name a directory on a larger disk with --scratch-dir, or other claims with --claim";
-        return Err(Refusal::new(message, Remedy::manual(step).then_again()).into());
+        return Err(Problem::new(message, Remedy::manual(step).then_again()).into());
     }
     let total = units::bytes(chosen.iter().map(|it| it.backup.bytes).sum());
     context.progress(&format!(

@@ -2,8 +2,9 @@
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_safeguards::volumes::{restores_files, skipped_claims, unknown_skipped_claims};
 use k3sup_rs_volumes::{BackupChoice, Request, Restoration, RestoreOptions, RestoreResult};
 
@@ -71,7 +72,7 @@ async fn restore_claim(
                 .fold(format!("the volume of {claim} has files"), |text, it| {
                     format!("{text} ({it})")
                 });
-            Refusal::new(message, remedy).nothing_changed().into()
+            Problem::new(message, remedy).nothing_changed().into()
         } else {
             Failure::new(ExitCode::BadInput, format!("the node of {claim} has no such backup"))
                 .hint(format!("`k3sup-rs volume ls {claim}` lists its backups; --from names another node's repository"))

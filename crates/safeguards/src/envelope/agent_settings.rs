@@ -9,8 +9,9 @@ use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::k3s::flags;
 use k3sup_rs_cluster::k3s::flags::AgentSetting;
 use k3sup_rs_cluster::layout::{Distribution, Role};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 
 use super::Envelope;
 use crate::Run;
@@ -63,7 +64,7 @@ pub(super) fn plan_restarts(
             list(&affected)
         );
         let remedy = Remedy::again_with("--keep-changes").to("accept that interruption");
-        return Err(Refusal::new(message, remedy).nothing_changed().into());
+        return Err(Problem::new(message, remedy).nothing_changed().into());
     }
     if !excluded.is_empty() && plan.nodes.contains_key("restart") {
         run.context.warn(format!(

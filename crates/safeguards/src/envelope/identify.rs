@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::safety::{SafetyRule, node_of};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::quorum::quorum;
 use k3sup_rs_core::risk::Risk;
 
@@ -18,10 +19,10 @@ use super::spec::{IdentityPolicy, Resume};
 use super::{Envelope, Participation, unfinished};
 use crate::observe::ClusterRun as _;
 use crate::phases::has_phase;
-use crate::{Phase, Run};
-use k3sup_rs_runner::waiter::Waiter;
 use crate::rules;
 use crate::rules::Intent;
+use crate::{Phase, Run};
+use k3sup_rs_runner::waiter::Waiter;
 
 /// A built-in agent stays ready for 20 seconds after the loss of its servers.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(24);
@@ -88,12 +89,12 @@ fn refuse<'v>(
         discrepancies.map(|it| (it.message.as_str(), it.procedure.clone())).unzip();
     let mut remedies = remedies.into_iter();
     let Some(first) = remedies.next() else { return Ok(()) };
-    let refusal = remedies.fold(Refusal::new(messages.join("\n"), first), Refusal::or);
+    let refusal = remedies.fold(Problem::new(messages.join("\n"), first), Problem::or);
     Err(masked(run, refusal.nothing_changed()))
 }
 
 /// Hides the secrets in `refusal`, whose names come from the hosts and the inventory.
-fn masked(run: &Run<'_>, refusal: Refusal) -> Failure {
+fn masked(run: &Run<'_>, refusal: Problem) -> Failure {
     let mut failure = Failure::from(refusal);
     for text in failure.hints.iter_mut().chain([&mut failure.message]) {
         *text = run.context.masker.mask(text);
@@ -168,7 +169,7 @@ fn require_all_members(run: &Run<'_>, evidence: &Evidence<'_>) -> Result<(), Fai
     let add =
         Remedy::manual("add them to the inventory, which may be an outdated copy").then_again();
     let accept = Remedy::again_with("--accept-inventory").to("continue without them");
-    Err(masked(run, Refusal::new(message, add).or(accept).nothing_changed()))
+    Err(masked(run, Problem::new(message, add).or(accept).nothing_changed()))
 }
 
 /// Refuses to erase voters if that ends the quorum of members which are not in the inventory.
@@ -199,7 +200,7 @@ fn check_other_members(
             let keep = remove.fold(Remedy::default(), Remedy::then).then_again();
             let erase = Remedy::manual("add them to the inventory").then_again();
             let refusal =
-                Refusal::new(message, keep.to("keep those servers")).or(erase.to("erase them too"));
+                Problem::new(message, keep.to("keep those servers")).or(erase.to("erase them too"));
             return Err(masked(run, refusal.nothing_changed()));
         }
     }

@@ -2,14 +2,14 @@
 
 use k3sup_rs_cluster::bootstrap::Action;
 use k3sup_rs_cluster::layout::{Distribution, Role};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_core::risk::{Harm, Risk};
+use k3sup_rs_core::risk::Risk;
 
 use super::{Envelope, SafetySnapshot};
 use crate::Run;
-use crate::token::configured_token;
 use crate::rules;
+use crate::token::configured_token;
 use k3sup_rs_core::problem::Problem;
 
 /// Returns the ways back to the earlier cluster. They also work once an empty one runs.

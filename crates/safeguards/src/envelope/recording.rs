@@ -8,9 +8,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::snapshots::CHANGE_SAFETY_RETENTION;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::risk::{Harm, Risk};
+use k3sup_rs_core::risk::Risk;
 
 use super::goal::Goal;
 use super::history::{History, OperationRecord};
@@ -21,11 +21,11 @@ use super::{Envelope, SafetySnapshot, State};
 use crate::observe::ClusterRun as _;
 use crate::phases::has_phase;
 use crate::phases::repair::gets_release;
+use crate::rules;
 use crate::{Phase, Run};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_runner::hosts::host::HostRun;
 use k3sup_rs_runner::operator::owner;
-use crate::rules;
-use k3sup_rs_core::problem::Problem;
 
 /// The number of lines of a plan that the history keeps.
 const CHANGES_MAX: usize = 50;

@@ -15,7 +15,10 @@ use crate::Run;
 use crate::observe::ClusterRun as _;
 use crate::policy::new_run;
 use crate::policy::run_within;
+use crate::rules;
+use crate::rules::Intent;
 use crate::transaction::{Comparison, compare, report_losses};
+use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_runner::Job;
 use k3sup_rs_runner::context::RunContext;
 use k3sup_rs_runner::event::EventSink;
@@ -23,9 +26,6 @@ use k3sup_rs_runner::hosts::host::HostRun;
 use k3sup_rs_runner::hosts::lock::holder_id;
 use k3sup_rs_runner::hosts::lock_renewal::{RENEWAL_INTERVAL, while_renewing};
 use k3sup_rs_runner::waiter::Waiter;
-use k3sup_rs_cluster::layout::Distribution;
-use crate::rules;
-use crate::rules::Intent;
 
 /// The time in which the servers must be ready after the command.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);

@@ -2,8 +2,9 @@
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::safety::{SafetyRule, describe};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 
 use super::Phase;
 use super::demand::phases_of_step;
@@ -48,7 +49,7 @@ pub(super) fn check_bootstrap(run: &Run<'_>) -> Result<(), Failure> {
         lines.extend(findings.iter().map(describe));
     }
     let first = advice.map_or(first, Remedy::manual);
-    let refusal = remedies.fold(Refusal::new(lines.join("\n"), first), Refusal::or);
+    let refusal = remedies.fold(Problem::new(lines.join("\n"), first), Problem::or);
     let mut failure = Failure::from(refusal.unchanged("the data of these servers was not changed"));
     if is_blind {
         let any_failed = run.hosts.iter().any(|host| host.recap.failed > 0);

@@ -37,11 +37,11 @@ use crate::distribution::Provisioning;
 use crate::observe::ClusterRun as _;
 use crate::preflight::{check_release_requirements, preflight, warn_about_snapshots};
 use crate::preview::config_check::check_planned_configuration;
+use crate::rules;
+use crate::rules::Intent;
 use crate::token::{choose_token, mask_tokens};
 use crate::workloads::{plan_rollout, prepare_workloads};
 use k3sup_rs_runner::variables::vars::PlayVars;
-use crate::rules;
-use crate::rules::Intent;
 
 /// A step that reads or checks the cluster before a playbook runs. No phase changes a host. They
 /// run in the order of this list.

@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use k3sup_rs_ansible::playbook::{Play, Playbook};
 use k3sup_rs_cluster::fence::Fence;
 use k3sup_rs_cluster::protocol::ReadResult;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 
 use super::{Phase, has_phase, no_plays, run_phases};
 use crate::Run;
@@ -82,7 +83,7 @@ pub(super) async fn observe_servers(
 /// unfinished restore or recovery, and only the command that set it knows what remains to be done.
 pub(super) fn check_fences(run: &Run<'_>) -> Result<(), Failure> {
     match describe_fences(run).filter(|_| !run.context.options.past_fence) {
-        Some((message, remedy)) => Err(Refusal::new(message, remedy.then_again()).into()),
+        Some((message, remedy)) => Err(Problem::new(message, remedy.then_again()).into()),
         None => Ok(()),
     }
 }

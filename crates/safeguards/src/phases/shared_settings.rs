@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k3sup_rs_ansible::template::Var;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 
 use crate::Run;
 
@@ -33,7 +34,7 @@ pub(crate) fn plan(run: &mut Run<'_>, changing: &BTreeSet<String>) -> Result<(),
             store.name()
         );
         let remedy = Remedy::manual("include all servers in --limit").then_again();
-        return Err(Refusal::new(message, remedy).nothing_changed().into());
+        return Err(Problem::new(message, remedy).nothing_changed().into());
     }
     let names = others.iter().map(|host| host.name()).filter(|name| changing.contains(*name));
     let hosts = Var::Plain(names.collect());

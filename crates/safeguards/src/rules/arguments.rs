@@ -11,16 +11,16 @@ use ipnet::IpNet;
 use k3sup_rs_cluster::k3s::ComponentSettings;
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::duration;
 use k3sup_rs_core::error::Failure;
 use serde_json::{Map, Value as Json, json};
 
-use k3sup_rs_runner::context::RunContext;
-use k3sup_rs_runner::hosts::host::HostRun;
+use crate::node::settings_of;
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::problem::Problem;
-use crate::node::settings_of;
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_runner::hosts::host::HostRun;
 
 const PROXY: &str = "kube-proxy-arg";
 

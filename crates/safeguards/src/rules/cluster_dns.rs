@@ -4,11 +4,11 @@ use super::{Intent, Observation, Verdict, notice};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use k3sup_rs_runner::context::RunContext;
-use k3sup_rs_runner::hosts::host::HostRun;
-use ipnet::IpNet;
 use crate::node::settings_of;
 use crate::survey::components::kubelet_settings;
+use ipnet::IpNet;
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_runner::hosts::host::HostRun;
 
 /// Only warns, because a resolver on the nodes may have any address.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of a rule")]
@@ -38,8 +38,7 @@ pub(super) fn is_in_cluster(_: &Intent, observation: &Observation<'_, '_>) -> Ve
 
 fn dns_addresses(host: &HostRun) -> Vec<IpAddr> {
     let of_kubelet = kubelet_settings(host).items("cluster-dns").unwrap_or_default();
-    let lists =
-        settings_of(host).config_text("cluster-dns").into_iter().chain(of_kubelet);
+    let lists = settings_of(host).config_text("cluster-dns").into_iter().chain(of_kubelet);
     lists.flat_map(|list| leading_addresses(&list)).collect()
 }
 

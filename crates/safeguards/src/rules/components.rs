@@ -5,10 +5,10 @@
 
 use super::{Intent, Observation, Verdict, notice};
 use k3sup_rs_cluster::health::Applications;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::observed::ReadError;
+use k3sup_rs_core::problem::Problem;
 
 /// A part of a distribution on which the traffic of applications depends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,9 +7,9 @@ use k3sup_rs_core::problem::Problem;
 use k3sup_rs_runner::hosts::host::HostRun;
 
 use super::{Intent, Observation, Verdict, all};
+use crate::node::settings_of;
 use crate::survey::boot_disks::missing_above;
 use crate::survey::inspection::store_directory;
-use crate::node::settings_of;
 
 /// Keeps `reset` from reporting data as erased that stays.
 pub(super) fn store_is_mounted(_: &Intent, observation: &Observation<'_, '_>) -> Verdict {
@@ -23,9 +23,8 @@ pub(super) fn store_is_mounted(_: &Intent, observation: &Observation<'_, '_>) ->
 /// Keeps the inventory from ending the snapshots. A repair must not wait for their disk, so only a new
 /// directory does.
 pub(super) fn snapshot_directory(intent: &Intent, observation: &Observation<'_, '_>) -> Verdict {
-    let directory = |host: &HostRun| {
-        host.is_server().then(|| settings_of(host).etcd_snapshot_dir())?
-    };
+    let directory =
+        |host: &HostRun| host.is_server().then(|| settings_of(host).etcd_snapshot_dir())?;
     if let Some(path) =
         observation.hosts().filter_map(directory).find(|path| !path.starts_with('/'))
     {
@@ -54,7 +53,9 @@ fn missing(
         real_hosts.filter_map(|(host, location)| Some((host, directory(host, &location.layout)?)));
     let problems = all(paths.map(|(host, path)| {
         let disk = observation.inspect(host, |reader| {
- let disk = missing_above(&path, reader); reader.noted(disk) })?;
+            let disk = missing_above(&path, reader);
+            reader.noted(disk)
+        })?;
         Ok(disk.map(|disk| {
             let ((program, arguments), point) = (disk.command(), disk.point.display());
             let mount =

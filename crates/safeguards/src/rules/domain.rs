@@ -15,9 +15,7 @@ pub(super) fn stays(intent: &Intent, observation: &Observation<'_, '_>) -> Verdi
     let Some(server) = observation.hosts().find(|host| applies && host.is_server()) else {
         return Ok(Vec::new());
     };
-    let wanted = settings_of(server)
-        .cluster_domain()
-        .unwrap_or_else(|| "cluster.local".to_owned());
+    let wanted = settings_of(server).cluster_domain().unwrap_or_else(|| "cluster.local".to_owned());
     let (cluster, mut current) = (observation.cluster(), None);
     for host in
         observation.hosts().filter(|host| host.lab_root().is_empty() && observation.is_ready(host))

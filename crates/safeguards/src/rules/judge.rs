@@ -137,10 +137,7 @@ fn unknown(subject: &str, errors: &[ReadError], is_tolerated: bool) -> Option<Pr
         return Some(Problem::unknown(Check::Command, message));
     }
     let problem = Problem::new(message, Remedy::manual("remove that cause").then_again());
-    Some(
-        problem
-            .or(Remedy::again_with("--keep-changes").to("go on without that check")),
-    )
+    Some(problem.or(Remedy::again_with("--keep-changes").to("go on without that check")))
 }
 
 /// Performs `reads` in one round trip. Each gets an answer, if only that its host is lost.

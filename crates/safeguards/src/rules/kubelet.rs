@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::k3s::ComponentSettings;
 use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, KubeletRestart, PodRejection, ReadResult};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 
+use crate::survey::components::file_destinations;
 use k3sup_rs_cluster::change_plan::list;
 use k3sup_rs_core::observed::ReadError;
-use crate::survey::components::file_destinations;
 use k3sup_rs_core::problem::Problem;
 
 const MAX_PODS: &str = "max-pods";

@@ -5,11 +5,11 @@ use serde_json::{Map, Value as Json, json};
 use super::{Intent, Observation, RestartKind, all};
 use crate::NodeLocation;
 use crate::envelope::forecast::{overrides_path, settings};
-use crate::survey::components::KUBELET;
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_core::observed::ReadError;
-use k3sup_rs_cluster::k3s::ComponentSettings;
 use crate::node::settings_of;
+use crate::survey::components::KUBELET;
+use k3sup_rs_cluster::k3s::ComponentSettings;
+use k3sup_rs_core::observed::ReadError;
+use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The key of the controller manager's arguments in `config`.
 pub(super) const CONTROLLERS: &str = "kube-controller-manager-arg";

@@ -2,11 +2,11 @@
 
 use super::{Intent, Observation, Verdict};
 use k3sup_rs_cluster::layout::ServerComponents;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 
-use k3sup_rs_runner::hosts::host::HostRun;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The components of a server before and after a run.
 #[derive(Clone, Copy, Debug)]

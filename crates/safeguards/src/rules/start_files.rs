@@ -12,18 +12,18 @@ use super::{Intent, Observation, RestartKind, START_FILES, Verdict, all, notice,
 use crate::NodeLocation;
 use crate::observe::ClusterRun as _;
 use crate::phases::no_plays;
-use crate::survey::{drop_ins, used_mounts};
-use k3sup_rs_cluster::checks::HostInspection;
-use k3sup_rs_runner::Job;
 use crate::policy::new_run;
+use crate::survey::{drop_ins, used_mounts};
+use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::checks::FileFault;
 use k3sup_rs_cluster::checks::FileKind;
+use k3sup_rs_cluster::checks::HostInspection;
+use k3sup_rs_cluster::checks::explain_hand_mount;
+use k3sup_rs_cluster::checks::is_shared_credential;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_runner::Job;
 use k3sup_rs_runner::event::EventSink;
 use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_cluster::checks::FileFault;
-use k3sup_rs_cluster::checks::is_shared_credential;
-use k3sup_rs_cluster::checks::explain_hand_mount;
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_core::error::Failure;
 
 /// Checks that the working nodes of `job` would start again, without changing anything.
 ///

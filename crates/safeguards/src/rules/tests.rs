@@ -13,8 +13,8 @@ use super::judge::{conclude, first_answers};
 use super::*;
 use crate::preview::{Offline, assume_facts};
 use crate::{BUILT_INS, policy};
-use k3sup_rs_ansible::inventory::InventoryRequest;
 use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_ansible::inventory::InventoryRequest;
 
 /// The result of a read on any host, or of a query.
 pub(super) type Answer = Result<ReadResult, HostError>;

@@ -17,7 +17,7 @@ use k3sup_rs_cluster::k3s::token::short_hash;
 use k3sup_rs_cluster::layout::{Layout, Role, external_installation};
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::view::DiskView;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::problem::{Check, Problem, Severity};
@@ -167,7 +167,7 @@ fn refuse_to_replace_a_lost_cluster(run: &Run<'_>) -> Result<(), Failure> {
     let restore = Remedy::run("restore latest")
         .to("bring a lost cluster back")
         .or_if("its snapshots are lost too, name a bundle instead of `latest`");
-    Err(Refusal::new(message, Remedy::manual(check).then_again())
+    Err(Problem::new(message, Remedy::manual(check).then_again())
         .or(restore)
         .or(Remedy::run("reset").then_again().to("start with an empty one"))
         .nothing_changed()

@@ -1,8 +1,9 @@
 //! Determines a cluster's token from its servers' files. Performs no I/O.
 
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::secret::Secret;
 
 /// The evidence about a cluster's token.
@@ -148,7 +149,7 @@ impl TokenSurvey {
         if !is_same_password && actual.password.expose().ends_with(",type:str]") {
             let message = "the cluster's token is SOPS ciphertext, which anybody who can read the encrypted file knows";
             let remedy = Remedy::run("token rotate").which("changes it to the decrypted `token`");
-            return Err(Refusal::new(message, remedy).into());
+            return Err(Problem::new(message, remedy).into());
         }
         let message = if !is_same_password {
             "the token in the inventory is not the token that the servers have"
@@ -158,7 +159,7 @@ impl TokenSurvey {
             return Ok(());
         };
         let remedy = Remedy::manual(CORRECT_THE_TOKEN);
-        Err(Refusal::new(message, remedy.then_again())
+        Err(Problem::new(message, remedy.then_again())
             .or(Remedy::run("token rotate").to("change the cluster's token"))
             .into())
     }

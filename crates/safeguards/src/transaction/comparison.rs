@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use k3sup_rs_cluster::health::{Applications, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::ApiError;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 
 use super::judge::{BASELINE_TIMEOUT, POLL_INTERVAL};
 use super::planner::{Harm, REFUSAL_TIME, Step, Verification, lacks_pods};
@@ -126,7 +127,7 @@ pub(crate) async fn baseline(
             let message = format!("it is unknown which applications serve: {error}");
             let wait =
                 Remedy::manual("wait until `k3sup-rs doctor` checks the workloads").then_again();
-            return Err(Refusal::new(run.context.masker.mask(&message), wait)
+            return Err(Problem::new(run.context.masker.mask(&message), wait)
                 .or(Remedy::again_with("--keep-changes").to("apply the objects without that check"))
                 .nothing_changed()
                 .into());

@@ -11,10 +11,10 @@ use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::protocol::{
     ApiAnswer, ApiError, ApiQuery, ConditionRequest, ConditionState, ObjectCondition,
 };
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::problem::Check;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_core::problem::{Check, Problem};
 use k3sup_rs_inventory::NodeSettings;
 use serde_json::json;
 
@@ -286,7 +286,7 @@ fn refusal(
     let ignore = Remedy::again_with(&mask(format!("`-e maintenance_ignore={names}`")))
         .which("applies to every node of the run")
         .when("you accept that risk, or only this disruption can help");
-    Refusal::new(mask(lines.join("\n")), repair.then_again())
+    Problem::new(mask(lines.join("\n")), repair.then_again())
         .or(ignore)
         .unchanged(format!("{host} was not disrupted"))
         .into()

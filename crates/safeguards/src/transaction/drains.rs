@@ -9,7 +9,7 @@ use k3sup_rs_ansible::modules::drain_timeout_ms;
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiQuery, Change, DrainObstacles, DrainOptions, Maintenance,
 };
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::problem::Waiver;
@@ -17,9 +17,9 @@ use k3sup_rs_inventory::NodeSettings;
 
 use super::api;
 use super::host_paths::files_left_behind;
-use crate::{Run, rules};
 use crate::envelope::OperationSpec;
 use crate::node::settings_of;
+use crate::{Run, rules};
 use k3sup_rs_runner::execution::job::{ItemOutcome, ItemStage, Job};
 use k3sup_rs_runner::hosts::host::HostRun;
 
@@ -179,7 +179,7 @@ pub(crate) fn refuse_obstacles(run: &mut Run<'_>) -> Result<(), Failure> {
     }
     let message = format!("these nodes cannot be drained\n{}", lines.join("\n"));
     let repair = steps.into_iter().fold(Remedy::default(), Remedy::then);
-    let mut refusal = Refusal::new(run.context.masker.mask(&message), repair.then_again());
+    let mut refusal = Problem::new(run.context.masker.mask(&message), repair.then_again());
     if !effects.is_empty() {
         refusal = refusal.or(Remedy::again_with("`--drain-force`").to(&effects.join(" and ")));
     }

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::health::{ClusterHealth, HealthScope};
 use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiError, Change, FileContent, PodProbe};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::problem::Severity;
+use k3sup_rs_core::problem::{Problem, Severity};
 
 use super::planner::{self, Harm, Lapses, Policy, RECOVERY_TIME, Step, Verification};
 use super::ports::{self, Ports};
@@ -167,7 +167,7 @@ async fn observe_baseline(run: &mut Run<'_>, host: &str) -> Result<ClusterHealth
         if !waiter.retry(&*run.context, &reason).await? {
             let message = format!("it is unknown which applications run on {host}: {reason}");
             let wait = Remedy::manual("wait until `k3sup-rs doctor` checks the workloads");
-            return Err(Refusal::new(message, wait.then_again())
+            return Err(Problem::new(message, wait.then_again())
                 .or(Remedy::again_with("--keep-changes").to("change it without that check"))
                 .unchanged(format!("{host} was not changed"))
                 .into());

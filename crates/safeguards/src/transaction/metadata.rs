@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiQuery, NodeEffect, NodeMetadata};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 
 use super::judge::{self, Rejection, Subject, Verified};
 use super::{api, keep_remedy, keeps_changes};
@@ -99,7 +100,7 @@ pub(super) async fn require_places(
             "`dedicated_control_plane` has added the taint CriticalAddonsOnly=true:NoExecute";
         correct = correct.or(agent.then_again().when(cause));
     }
-    Err(Refusal::new(run.context.masker.mask(&message), correct)
+    Err(Problem::new(run.context.masker.mask(&message), correct)
         .or(tolerate.to("add a taint"))
         .or(reselect.to("replace a label"))
         .or(keep_remedy())

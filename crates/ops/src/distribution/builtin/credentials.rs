@@ -5,8 +5,9 @@
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 
 use super::{Builtin, key_rotation, rotation_marker};
@@ -137,7 +138,7 @@ fn require_same_rotation(
     };
     let remedy =
         Remedy::run("certificate rotate-ca").to(&format!("complete it first, without {option}"));
-    Err(Refusal::new("an earlier CA rotation stopped in its last stage", remedy.then_again())
+    Err(Problem::new("an earlier CA rotation stopped in its last stage", remedy.then_again())
         .into())
 }
 

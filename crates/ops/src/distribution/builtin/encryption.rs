@@ -2,8 +2,9 @@
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_node::node::supervisor::kubernetes_keys::KubernetesKeysStatus;
 use k3sup_rs_runner::reach::InventoryConnector;
 
@@ -73,7 +74,7 @@ async fn read_status(
         let message = "k3sup-rs does not manage the keys of this cluster's Secrets: \
              kube-apiserver-arg sets encryption-provider-config";
         return Err(
-            Refusal::new(message, Remedy::manual("see and change the keys in that file")).into()
+            Problem::new(message, Remedy::manual("see and change the keys in that file")).into()
         );
     }
     Ok(status)

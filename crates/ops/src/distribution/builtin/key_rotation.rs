@@ -5,8 +5,9 @@
 use std::time::Duration;
 
 use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_kube::{Client, credentials, escape};
 use k3sup_rs_node::node::supervisor::kubernetes_keys::KubernetesKeysStatus;
 use k3sup_rs_runner::waiter::Waiter;
@@ -32,7 +33,7 @@ pub(super) async fn status(client: &Client) -> Result<KubernetesKeysStatus, Fail
     let status = client.find("/v1-k3sup/kubernetes-keys").await;
     status.map_err(failed("read the state of the cluster's keys"))?.ok_or_else(|| {
         let message = "the servers run an older release of k3sup-rs, which cannot rotate the keys of Kubernetes";
-        Refusal::new(message, Remedy::up().which("updates them").then_again()).into()
+        Problem::new(message, Remedy::up().which("updates them").then_again()).into()
     })
 }
 
@@ -40,7 +41,7 @@ pub(super) fn require_no_problem(status: &KubernetesKeysStatus) -> Result<(), Fa
     status.problem.as_ref().map_or(Ok(()), |problem| {
         let remedy = Remedy::up().which("starts the servers and repairs their token files");
         let message = format!("cannot rotate the cluster's keys: {problem}");
-        Err(Refusal::new(message, remedy.then_again()).into())
+        Err(Problem::new(message, remedy.then_again()).into())
     })
 }
 
@@ -65,7 +66,7 @@ pub(super) async fn add_service_account_key(context: &Context) -> Result<(), Fai
     let added = client.write(ApiVerb::Create, "/v1-k3sup/service-account-key", &json!({})).await;
     added.map(drop).map_err(|error| {
         let message = format!("cannot add a service account key: {}", error.message);
-        Refusal::new(message, Remedy::up().then_again().when("a server is down or outdated"))
+        Problem::new(message, Remedy::up().then_again().when("a server is down or outdated"))
             .or(Remedy::run("certificate rotate-ca").to("replace only the CAs"))
             .into()
     })

@@ -9,9 +9,10 @@ use k3sup_rs_ansible::inventory::has_extra;
 use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, backup_dir_name};
 use k3sup_rs_cluster::protocol::{ApiAction, Change, CommandSpec, Read};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::TlsDirectory;
+use k3sup_rs_core::problem::Problem;
 
 use super::{Builtin, new_ca};
 use crate::distribution::restore::{RestoreChecks, RestoreState, RestoreSteps};
@@ -219,7 +220,7 @@ async fn check_authorities(server: &mut RestoreServer) -> Result<(), Failure> {
     let Some(path) = unusable.filter(|_| has_any) else { return Ok(()) };
     let directory = tls.root().display();
     let message = format!("{}: {path} is missing or empty", server.name);
-    Err(Refusal::new(message, Remedy::manual("copy it from another server").then_again())
+    Err(Problem::new(message, Remedy::manual("copy it from another server").then_again())
         .or(Remedy::manual(format!("rename {directory}")).then_again().to("get new CAs"))
         .unchanged(UNTOUCHED)
         .into())

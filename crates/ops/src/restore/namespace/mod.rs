@@ -9,8 +9,9 @@ mod volumes;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_backup::namespace::{self, Action, Plan, Scope};
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_kube::Client;
 
 use crate::context::Context;
@@ -83,7 +84,7 @@ pub async fn prepare<'a>(
         let message = format!("cannot restore {} from {name}\n{list}", scope.namespace);
         let remedy =
             Remedy::manual("remove these obstacles, or leave their objects out with --exclude");
-        Failure::from(Refusal::new(message, remedy.then_again()).nothing_changed())
+        Failure::from(Problem::new(message, remedy.then_again()).nothing_changed())
     })?;
     plan.notes.splice(..0, found.notes);
     Ok(NamespaceRestore {

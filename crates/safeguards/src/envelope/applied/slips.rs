@@ -11,8 +11,8 @@ use k3sup_rs_core::yaml::did_you_mean;
 use super::{Difference, Input};
 use k3sup_rs_cluster::change_plan::list;
 use k3sup_rs_core::advice::Remedy;
-use k3sup_rs_core::risk::Risk;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_core::risk::Risk;
 
 const CHECK_SPELLING: &str = "check the spelling and the indentation";
 const SUPPLY_VALUE: &str = "supply the value or, if it is no longer needed, delete the lookup";

@@ -1,7 +1,8 @@
 //! Decides which outages keep an operation from succeeding. Performs no I/O.
 
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::quorum::quorum;
 
 /// What an operation needs of the nodes.
@@ -82,8 +83,8 @@ impl Requirement {
         let (lines, remedies): (Vec<_>, Vec<_>) =
             obstacles.into_iter().filter_map(Node::explain).unzip();
         let mut remedies = remedies.into_iter();
-        let refusal = Refusal::new(format!("{summary}\n{}", lines.join("\n")), remedies.next()?);
-        let mut failure = Failure::from(remedies.fold(refusal, Refusal::or));
+        let refusal = Problem::new(format!("{summary}\n{}", lines.join("\n")), remedies.next()?);
+        let mut failure = Failure::from(remedies.fold(refusal, Problem::or));
         if is_unreachable {
             failure.code = ExitCode::Unreachable;
         }

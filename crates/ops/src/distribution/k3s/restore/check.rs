@@ -8,8 +8,9 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_cluster::view::Datastore;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_safeguards::{RestartKind, require_files};
@@ -53,7 +54,7 @@ pub(super) async fn servers(
         return Ok(());
     }
     let remedy = Remedy::manual("correct each of these on its server").then_again();
-    Err(Refusal::new(problems.join("\n"), remedy).unchanged(UNTOUCHED).into())
+    Err(Problem::new(problems.join("\n"), remedy).unchanged(UNTOUCHED).into())
 }
 
 /// Checks the certificates and keys of the server `first`, which K3s loads before the reset replaces them.
@@ -72,12 +73,12 @@ pub(super) fn check_first_server(
     if !server.runs_etcd() {
         let message = format!("{} runs no etcd member, so it cannot be reset", server.name);
         let remedy = Remedy::manual("choose another server with --to").then_again();
-        return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
+        return Err(Problem::new(message, remedy).unchanged(UNTOUCHED).into());
     }
     if needs_service && server.k3s_installation().is_none() {
         let message = format!("{} has the data, but no K3s service is installed", server.name);
         let remedy = Remedy::up().which("installs it").then_again();
-        return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
+        return Err(Problem::new(message, remedy).unchanged(UNTOUCHED).into());
     }
     Ok(())
 }
@@ -105,7 +106,7 @@ pub(super) fn check_supported(
             server.name
         );
         let remedy = Remedy::manual("run `k3s server --cluster-reset` on that server instead");
-        return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
+        return Err(Problem::new(message, remedy).unchanged(UNTOUCHED).into());
     }
     let uses_external_datastore = |installed: &K3sInstallation| {
         installed
@@ -122,7 +123,7 @@ pub(super) fn check_supported(
     {
         let message = "the cluster uses an external datastore";
         let remedy = Remedy::manual("restore it with that datastore's tools");
-        return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
+        return Err(Problem::new(message, remedy).unchanged(UNTOUCHED).into());
     }
     let has_other_datastore = |host: &&RestoreServerState| {
         host.disk.as_ref().is_some_and(|disk| disk.datastore != Datastore::Etcd)
@@ -136,7 +137,7 @@ pub(super) fn check_supported(
             let by_hand = Remedy::manual(
                 "stop K3s, put the copy back as server/db in its data directory, and start it",
             );
-            Err(Refusal::new(message, remedy)
+            Err(Problem::new(message, remedy)
                 .or(by_hand.to("restore a copy of SQLite, of which K3s takes no snapshots"))
                 .unchanged(UNTOUCHED)
                 .into())

@@ -6,9 +6,10 @@ use std::time::Duration;
 use k3sup_rs_cluster::fence::{FenceOperation, backup_dir_name};
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::restore::RestoreServerState;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::limits::PEER_PORT;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::settings::server_url;
 
 use crate::client::HostClient;
@@ -89,7 +90,7 @@ pub(super) async fn check_rollback(
             let message =
                 format!("{name}: its old data works only at {old}, which is no longer its address");
             let remedy = Remedy::manual("give the servers their old addresses first").then_again();
-            return Err(Refusal::new(message, remedy)
+            return Err(Problem::new(message, remedy)
                 .or(Remedy::run("restore latest").to("restore a snapshot instead"))
                 .unchanged(UNTOUCHED)
                 .into());

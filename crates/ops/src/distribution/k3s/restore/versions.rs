@@ -7,8 +7,9 @@
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_cluster::rolling::skew::takeover_refusal;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_k3s::{PinnedK3s, pinned_k3s};
 use serde_json::{Value as Json, json};
 
@@ -61,7 +62,7 @@ pub(super) async fn check_versions(
             );
             let remedy = Remedy::again_with(&format!("-e k3s_version={snapshot}"))
                 .to("restore it with that K3s version");
-            return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
+            return Err(Problem::new(message, remedy).unchanged(UNTOUCHED).into());
         }
     }
     Ok(())
@@ -103,7 +104,7 @@ pub(super) async fn check_rollback_versions(
                 "{} has K3s {current_version}, but the old data was written by {previous_version}: {reason}",
                 server.name
             );
-            return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
+            return Err(Problem::new(message, remedy).unchanged(UNTOUCHED).into());
         }
     }
     Ok(())

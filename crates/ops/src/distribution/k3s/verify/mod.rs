@@ -10,9 +10,10 @@ use futures::future::BoxFuture;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::advice::{Refusal, Remedy};
+use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::settings::{configured_server_address, server_url};
 use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
@@ -36,7 +37,7 @@ impl Verify for K3s {
                      datastore";
             let remedy = Remedy::manual("test the failover with that datastore's tools")
                 .because("the drill tests K3s's embedded etcd");
-            return Err(Refusal::new(message, remedy)
+            return Err(Problem::new(message, remedy)
                 .or(Remedy::run("doctor").to("check the nodes"))
                 .unchanged("nothing was stopped")
                 .into());
