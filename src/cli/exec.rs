@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::ValidationLevel;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::ValidationLevel;
 use k3sup_rs_ops::playbook_run::{PlaybookOutcome, PlaybookRun};
 use k3sup_rs_runner::RESULT_VARIABLE;
 use k3sup_rs_runner::event::{Event, Status};

@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
-use k3sup_rs_ansible::inventory::{Host, Inventory, ValidationLevel};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
+use k3sup_rs_inventory::{Host, Inventory, ValidationLevel};
 use k3sup_rs_ops::inventory_source;
 
 use super::output::{self, Format};

@@ -1,7 +1,7 @@
 //! `k3sup-rs remove NODE`: permanently removes nodes and all references to them from the cluster.
 
-use k3sup_rs_ansible::inventory::HostMention;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::HostMention;
 use k3sup_rs_ops::membership::remove;
 
 use super::options::{

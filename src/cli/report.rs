@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use k3sup_rs_ansible::inventory::Connection;
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
+use k3sup_rs_inventory::Connection;
 use k3sup_rs_ops::verify::DRILL_FILE;
 use k3sup_rs_ops::{certificate, cluster_state, journal, status};
+use k3sup_rs_protocol::layout::Role;
 
 use super::output::{self, Format};
 use super::target::Target;

@@ -1,11 +1,11 @@
 //! `k3sup-rs up`: brings the hosts of an inventory from any state to a running cluster.
 
-use k3sup_rs_ansible::inventory::Connection;
-use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::risk::Risk;
+use k3sup_rs_inventory::Connection;
 use k3sup_rs_ops::up::{ClientCredentials, UpOutcome, up};
 use k3sup_rs_ops::{Preflight, kubernetes};
+use k3sup_rs_protocol::layout::Distribution;
 
 use super::bundle;
 use super::options::{

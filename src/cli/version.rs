@@ -1,8 +1,8 @@
 //! `k3sup-rs version`.
 
-use k3sup_rs_cluster::protocol::PROTOCOL_VERSION;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_protocol::PROTOCOL_VERSION;
 use serde::Serialize;
 
 use super::output::{self, Format};

@@ -1,9 +1,9 @@
 //! Renders certificates as rows with K3s's field names.
 
-use k3sup_rs_cluster::view::CertificateView;
 use k3sup_rs_core::pki::tree::RENEW_DAYS;
 use k3sup_rs_node::node::snapshots::api::rfc3339;
 use k3sup_rs_ops::units::age;
+use k3sup_rs_protocol::view::CertificateView;
 use k3sup_rs_terminal::table;
 use serde::Serialize;
 

@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 
-use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
-use k3sup_rs_cluster::view::{ClusterView, MemberView, NodeView};
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 use k3sup_rs_ops::status::Overview;
 use k3sup_rs_ops::units::{age, bytes};
+use k3sup_rs_protocol::snapshots::ServerSnapshotStatus;
+use k3sup_rs_protocol::view::{ClusterView, MemberView, NodeView};
 use k3sup_rs_terminal::table::{render, table_of};
 
 use super::checks::count;
@@ -308,7 +308,7 @@ fn warnings(overview: &Overview, now_unix_s: u64) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::view::CertificateView;
+    use k3sup_rs_protocol::view::CertificateView;
 
     use super::*;
 
@@ -375,7 +375,7 @@ mod tests {
         assert!(text.contains("CLIENT URL") && text.contains("CERTIFICATE"), "{text}");
 
         assert_eq!(verdict(&overview, 0), "Cluster prod is healthy.");
-        let mut cordoned = k3sup_rs_cluster::health::NodeState::default();
+        let mut cordoned = k3sup_rs_protocol::health::NodeState::default();
         (cordoned.name, cordoned.is_cordoned) = ("a1".to_owned(), true);
         overview.kubernetes_nodes = Some(vec![cordoned]);
         assert_eq!(verdict(&overview, 0), "Cluster prod runs, but a1 is cordoned.");

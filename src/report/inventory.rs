@@ -1,9 +1,9 @@
 //! Renders an inventory like `ansible-inventory`, with secrets masked.
 
-use k3sup_rs_ansible::inventory::{Connection, Host, Inventory, resolve_connection};
-use k3sup_rs_ansible::template::{Engine, Var};
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::secret::MASK;
+use k3sup_rs_inventory::{Connection, Host, Inventory, resolve_connection};
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_template::{Engine, Var};
 use k3sup_rs_terminal::table::{render, table};
 use serde_json::{Map, Value as Json, json};
 
@@ -154,7 +154,7 @@ fn masked_vars(host: &Host, template: &dyn Fn(&str, &Json) -> Json) -> Map<Strin
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_ansible::inventory::ExtraVars;
+    use k3sup_rs_inventory::ExtraVars;
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! Renders the JSON of `status` and `nodes`. Kubernetes' view has fields of its own, because `ready`
 //! and `version` describe the node's service.
 
-use k3sup_rs_cluster::view::NodeView;
 use k3sup_rs_ops::status::Overview;
+use k3sup_rs_protocol::view::NodeView;
 use serde_json::{Value as Json, json};
 
 pub(crate) fn status_json(overview: &Overview) -> Json {
@@ -39,8 +39,8 @@ pub(crate) fn nodes_json(overview: &Overview) -> Json {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::health::NodeState;
-    use k3sup_rs_cluster::view::KubernetesView;
+    use k3sup_rs_protocol::health::NodeState;
+    use k3sup_rs_protocol::view::KubernetesView;
 
     use super::*;
     use crate::report::cluster::node_table;

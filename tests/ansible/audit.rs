@@ -8,8 +8,8 @@ mod case_arguments;
 mod documentation;
 mod lists;
 
+use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::playbook::{self, PlaybookSource, SourceFile};
-use k3sup_rs_ansible::{modules, template};
 use k3sup_rs_ops::ansible_cfg;
 
 use self::lists::{Audit, FREE_FORM_NAMES};
@@ -37,7 +37,7 @@ fn lookup_options() {
     let documented = documentation::lookups();
     let mut audit = Audit::new("lookups", &documented);
     for lookup in documented.keys() {
-        let options = template::lookup_options(lookup).unwrap_or_default();
+        let options = k3sup_rs_template::lookup_options(lookup).unwrap_or_default();
         audit.compare(lookup, options.iter().copied(), |name| options.contains(&name));
     }
     lists::assert_complete(&[audit]);

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_node::node::snapshots::s3::{Bucket, S3Error};
 use k3sup_rs_node::node::wire::WireSecret;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 
 use crate::support::bucket::{MockS3, Quirks};
 use crate::support::s3::{MINIO_KEYS, Minio, S3};

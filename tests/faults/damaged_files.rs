@@ -7,8 +7,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use k3sup_rs_ansible::inventory::{ExtraVars, Inventory};
 use k3sup_rs_core::pki::{Token, tls};
+use k3sup_rs_inventory::{ExtraVars, Inventory};
 use k3sup_rs_node::node::snapshots::inspect::{inspect, read_metadata};
 use k3sup_rs_ssh::config::{LocalUser, Settings, SshConfig};
 use k3sup_rs_ssh::hostkey::{HostKeyMode, HostKeys};

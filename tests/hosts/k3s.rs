@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use k3sup_rs_cluster::k3s::installed::config_from_arguments;
+use k3sup_rs_protocol::k3s::installed::config_from_arguments;
 use serde_json::{Value as Json, json};
 
 use crate::fleet::{Fleet, MachineSpec};

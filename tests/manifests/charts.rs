@@ -1,8 +1,8 @@
 //! Scenarios with `HelmChart` objects, in which the test acts as K3s's Helm controller and the kubelet.
 
-use k3sup_rs_cluster::protocol::{ApiBody, ApiQuery, KubernetesApi, Manifest, ManifestSet};
 use k3sup_rs_kube::manifests::CHARTS_ORIGIN;
 use k3sup_rs_kube::{Client, LocalTransport};
+use k3sup_rs_protocol::{ApiBody, ApiQuery, KubernetesApi, Manifest, ManifestSet};
 use serde_json::{Value as Json, json};
 
 use super::{

@@ -1,10 +1,8 @@
 //! `install_once`, and what `up` does without it when Flux or Argo CD has taken over.
 
-use k3sup_rs_cluster::protocol::{
-    ApiAction, ApiAnswer, ApiBody, KubernetesApi, Manifest, ManifestSet,
-};
 use k3sup_rs_kube::manifests::CHARTS_ORIGIN;
 use k3sup_rs_kube::{Client, LocalTransport};
+use k3sup_rs_protocol::{ApiAction, ApiAnswer, ApiBody, KubernetesApi, Manifest, ManifestSet};
 use serde_json::{Value as Json, json};
 
 use super::releases::{chart, prepare, shell};

@@ -7,8 +7,3 @@
 pub mod modules;
 pub mod plan;
 pub mod playbook;
-
-pub use k3sup_rs_inventory as inventory;
-pub use k3sup_rs_inventory::config;
-pub use k3sup_rs_template as template;
-pub use k3sup_rs_template::pattern;

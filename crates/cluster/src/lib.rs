@@ -27,5 +27,3 @@ pub mod virtual_ip;
 
 pub use k3sup_rs_core::member::MemberId;
 pub use k3sup_rs_core::quorum;
-pub use k3sup_rs_protocol as protocol;
-pub use k3sup_rs_protocol::{layout, view};

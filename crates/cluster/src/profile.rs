@@ -1,9 +1,9 @@
 //! The properties of each distribution that health checks depend on.
 
 use k3sup_rs_core::limits::{KUBELET_PORT, VXLAN_PORT};
+use k3sup_rs_protocol::layout::Distribution;
 
 use crate::k3s::causes::{LogCause, classify};
-use crate::layout::Distribution;
 
 /// A distribution's requirements and known failures.
 pub(crate) struct Profile {

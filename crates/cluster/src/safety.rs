@@ -3,8 +3,7 @@
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Problem, Severity};
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
-
-use super::view::ClusterView;
+use k3sup_rs_protocol::view::ClusterView;
 
 /// The safety rule that a finding refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,8 +102,9 @@ pub fn node_of(member_name: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_protocol::view::MemberView;
+
     use super::*;
-    use crate::view::MemberView;
 
     fn view(healthy: &[bool]) -> ClusterView {
         let member = |(n, healthy): (usize, &bool)| MemberView {

@@ -2,7 +2,7 @@
 //! but a server with `--cluster-init` that lost its membership or its data starts a new store under
 //! the same CA.
 
-use super::view::ClusterView;
+use k3sup_rs_protocol::view::ClusterView;
 
 /// Returns whether both views have members and share none of them.
 pub fn have_disjoint_members(one: &ClusterView, other: &ClusterView) -> bool {

@@ -40,8 +40,6 @@ pub use connection::{
 pub use edit::has_extra;
 pub use extra::{ExtraVars, secret_variable, variable};
 pub use k3s_ansible::{GIVEN_NODE_NAME, can_name_node, has_two_names, is_named_by_hostname};
-pub use k3sup_rs_template::host_pattern::{PatternError, select, select_among};
-pub use k3sup_rs_template::sops;
 pub use load::{InventoryRequest, vars_text};
 pub use mentions::HostMention;
 pub use model::{Host, Inventory};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use k3sup_rs_cluster::protocol::{API_WAIT_MS, ApiBody, ApiError, ApiRequest, ApiVerb};
+use k3sup_rs_protocol::{API_WAIT_MS, ApiBody, ApiError, ApiRequest, ApiVerb};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

@@ -1,8 +1,8 @@
 //! The objects that one decision observes.
 
-use k3sup_rs_cluster::health::{DeletedClaim, NodeState};
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::observed::{Observed, ReadError};
+use k3sup_rs_protocol::ApiError;
+use k3sup_rs_protocol::health::{DeletedClaim, NodeState};
 use serde::de::DeserializeOwned;
 use tokio::sync::OnceCell;
 

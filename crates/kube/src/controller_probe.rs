@@ -7,7 +7,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
+use k3sup_rs_protocol::{ApiError, ApiVerb};
 use serde_json::{Value as Json, json};
 
 use crate::json::text;

@@ -5,9 +5,9 @@ use std::time::Instant;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use futures::StreamExt as _;
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use k3sup_rs_core::pki::inspect::CertificateInfo;
 use k3sup_rs_core::pki::token::split;
+use k3sup_rs_protocol::{ApiError, ApiVerb};
 use serde_json::Value as Json;
 
 use crate::client::{FAILOVER_TIME, POLL_INTERVAL, retry};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::object_ref::ObjectRef;
+use k3sup_rs_protocol::ApiError;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 

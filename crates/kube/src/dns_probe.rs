@@ -6,8 +6,8 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::ApiError;
 use serde_json::{Map, Value as Json, json};
 
 use crate::client::retry;

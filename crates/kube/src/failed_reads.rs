@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::{
     ApiAction, ApiBody, ApiError, ApiQuery, ApiRequest, ApiVerb, Manifest, ManifestSet, ReadResult,
 };
 use parking_lot::Mutex;

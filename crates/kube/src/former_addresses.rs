@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
 use serde_json::{Value as Json, json};
 
 use crate::cluster_objects::PODS;

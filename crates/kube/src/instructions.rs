@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::{
     ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ApiRequest, ApiVerb, ManifestReport,
     PodProbe, ReadResult,
 };

@@ -7,8 +7,8 @@
 use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::checks::workloads::{NO_SANDBOX, NetworkResult};
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use k3sup_rs_core::address::bracketed;
+use k3sup_rs_protocol::{ApiError, ApiVerb};
 use serde_json::{Value as Json, json};
 
 use crate::client::{POLL_INTERVAL, optional_detail};

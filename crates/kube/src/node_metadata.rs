@@ -7,7 +7,7 @@ pub(crate) mod successors;
 
 use std::fmt::Write as _;
 
-use k3sup_rs_cluster::protocol::{ApiError, NodeMetadata, ObjectChange, ObjectChangeKind};
+use k3sup_rs_protocol::{ApiError, NodeMetadata, ObjectChange, ObjectChangeKind};
 use serde_json::{Map, Value as Json, json};
 pub use successors::{Successor, forget_successor, save_node_metadata};
 

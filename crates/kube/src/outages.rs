@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::checks::workloads::{NodeLoss, WorkloadFacts};
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
 
 use crate::controller_probe::is_test_pod;
 use crate::objects::{Node, PersistentVolume, Pod, Service};

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb, POD_PROBES_AT_ONCE, PodProbe};
 use k3sup_rs_core::observed::ReadError;
+use k3sup_rs_protocol::{ApiError, ApiVerb, POD_PROBES_AT_ONCE, PodProbe};
 use serde_json::{Value as Json, json};
 
 use crate::Client;

@@ -6,15 +6,15 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use k3sup_rs_builtin::host as builtin;
 use k3sup_rs_cluster::k3s::log::relevant_lines;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{
-    ApiError, Change, ChangeResult, HostError, HostErrorKind, KubernetesApi, MeasureRequest,
-    MeasureResult, Read, ReadResult, ServiceAction,
-};
 use k3sup_rs_cluster::restore::LogEnd;
 use k3sup_rs_executor::{Host, NodeAdmin, blocking};
 use k3sup_rs_k3s::host as k3s;
 use k3sup_rs_kube::{Client, LocalTransport};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{
+    ApiError, Change, ChangeResult, HostError, HostErrorKind, KubernetesApi, MeasureRequest,
+    MeasureResult, Read, ReadResult, ServiceAction,
+};
 
 use crate::measure::{certificates, credential_files, metrics};
 use crate::{maintenance, profile, secrets, snapshots};

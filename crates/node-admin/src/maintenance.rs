@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use k3sup_rs_cluster::checks::counters;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_core::limits::CLIENT_PORT;
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{
     HostError, HostErrorKind, MetricsSource, StoreEndpoint, StoreMaintenance, StorePage,
     StoreStatus,
 };
-use k3sup_rs_core::limits::CLIENT_PORT;
 use k3sup_rs_store::rpc::client::{Client, connect};
 use k3sup_rs_store::rpc::errors::ApiError;
 use k3sup_rs_store::rpc::pb::etcdserverpb as pb;
@@ -39,7 +39,7 @@ const PAGE_BYTES: usize = 16 * 1024 * 1024;
 /// The lifetime of the lease that tests whether writes succeed.
 const PROBE_LEASE_S: i64 = 5;
 
-/// Handles [`k3sup_rs_cluster::protocol::MeasureRequest::Store`].
+/// Handles [`k3sup_rs_protocol::MeasureRequest::Store`].
 pub(crate) async fn status(endpoint: &StoreEndpoint) -> HostResult<StoreStatus> {
     let query = |mut client: Client| async move {
         let response = client.maintenance.status(pb::StatusRequest {}).await?.into_inner();
@@ -73,7 +73,7 @@ pub(crate) async fn status(endpoint: &StoreEndpoint) -> HostResult<StoreStatus> 
     })
 }
 
-/// Handles [`k3sup_rs_cluster::protocol::Read::StorePage`].
+/// Handles [`k3sup_rs_protocol::Read::StorePage`].
 pub(crate) async fn page(
     endpoint: &StoreEndpoint,
     start: Bytes,
@@ -115,7 +115,7 @@ async fn quota_from_metrics(endpoint: &StoreEndpoint) -> Option<u64> {
     None
 }
 
-/// Applies [`k3sup_rs_cluster::protocol::Change::MaintainStore`].
+/// Applies [`k3sup_rs_protocol::Change::MaintainStore`].
 pub(crate) async fn maintain(endpoint: &StoreEndpoint, step: StoreMaintenance) -> HostResult<()> {
     match step {
         StoreMaintenance::Compact { revision } => {

@@ -4,13 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{HostError, MetricsSource};
-use k3sup_rs_cluster::view::CertificateView;
 use k3sup_rs_core::error::chain;
 use k3sup_rs_core::pki::inspect::CertificateInfo;
 use k3sup_rs_node::node::client;
 use k3sup_rs_node::node::http::{Connector, HttpError};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::view::CertificateView;
+use k3sup_rs_protocol::{HostError, MetricsSource};
 
 /// The directories that hold certificates, relative to the data directory of the built-in node or
 /// K3s.

@@ -1,9 +1,9 @@
 //! Reads the Secrets from the host's datastore, to tell which are encrypted. No value leaves the host.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{HostError, StoreEndpoint, StoredSecrets};
 use k3sup_rs_core::error::chain;
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{HostError, StoreEndpoint, StoredSecrets};
 use k3sup_rs_store::rpc::client::Client;
 use k3sup_rs_store::rpc::pb::etcdserverpb::kv_client::KvClient;
 use k3sup_rs_store::rpc::pb::etcdserverpb::{RangeRequest, RangeResponse};
@@ -18,7 +18,7 @@ const RANGE_END: &str = "/registry/secrets0";
 /// The number of Secrets in one response. Each may have a megabyte.
 const PAGE_KEYS: i64 = 50;
 
-/// Handles [`k3sup_rs_cluster::protocol::Read::StoredSecrets`].
+/// Handles [`k3sup_rs_protocol::Read::StoredSecrets`].
 pub(crate) async fn inspect(endpoint: &StoreEndpoint) -> HostResult<StoredSecrets> {
     let socket = (profile::select(endpoint.is_k3s).store_socket)(&endpoint.data_dir);
     let mut secrets =

@@ -4,19 +4,20 @@ use std::fs::File;
 use std::io::{self, Seek as _};
 use std::path::Path;
 
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
+use k3sup_rs_cluster::snapshots::SnapshotName;
 use k3sup_rs_core::error::chain;
 use k3sup_rs_core::fs::local_mounts;
 use k3sup_rs_executor::files::absolute;
 use k3sup_rs_node::node::database::bump_revision;
 use k3sup_rs_node::node::snapshots::inspect::{content, inspect, read_metadata};
+use k3sup_rs_protocol::HostError;
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 
 /// The maximum number of snapshots listed per directory. The newest are listed.
 const LISTED_MAX: usize = 1000;
 
-/// Handles [`k3sup_rs_cluster::protocol::Read::Snapshot`]. Blocks the thread while the whole file is read.
+/// Handles [`k3sup_rs_protocol::Read::Snapshot`]. Blocks the thread while the whole file is read.
 pub(crate) fn read(path: &str) -> HostResult<Option<SnapshotView>> {
     let path = absolute(path)?;
     match inspect(path) {
@@ -26,7 +27,7 @@ pub(crate) fn read(path: &str) -> HostResult<Option<SnapshotView>> {
     }
 }
 
-/// Applies [`k3sup_rs_cluster::protocol::Change::UnpackSnapshot`]. Blocks the thread.
+/// Applies [`k3sup_rs_protocol::Change::UnpackSnapshot`]. Blocks the thread.
 pub(crate) fn unpack(path: &str, to: &str) -> HostResult<()> {
     write_copy(path, to, |mut from, mut copy| {
         from.rewind()?;
@@ -34,7 +35,7 @@ pub(crate) fn unpack(path: &str, to: &str) -> HostResult<()> {
     })
 }
 
-/// Applies [`k3sup_rs_cluster::protocol::Change::BumpSnapshot`]: copies the snapshot at `path` to
+/// Applies [`k3sup_rs_protocol::Change::BumpSnapshot`]: copies the snapshot at `path` to
 /// `to` with its revision raised. Blocks the thread.
 pub(crate) fn bump(path: &str, to: &str, revision: i64) -> HostResult<()> {
     write_copy(path, to, |from, copy| {
@@ -61,7 +62,7 @@ fn write_copy(
     File::open(directory).and_then(|dir| dir.sync_all()).map_err(io_error)
 }
 
-/// Handles [`k3sup_rs_cluster::protocol::Read::Snapshots`]. Blocks the thread.
+/// Handles [`k3sup_rs_protocol::Read::Snapshots`]. Blocks the thread.
 pub(crate) fn list(dir: &str, metadata: &str) -> HostResult<Vec<SnapshotView>> {
     let (dir, metadata) = (absolute(dir)?, absolute(metadata)?);
     let io_error = |error: io::Error| HostError::io("list", dir.display(), &error);

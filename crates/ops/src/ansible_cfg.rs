@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use k3sup_rs_ansible::config::Config;
-use k3sup_rs_ansible::inventory::{HostKeys, resolve_connection};
-use k3sup_rs_ansible::template::{Var, Vars};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::config::Config;
+use k3sup_rs_inventory::{HostKeys, resolve_connection};
 use k3sup_rs_runner::reach::LoginOptions;
 use k3sup_rs_runner::{PlayDefaults, SharedSearchPaths};
+use k3sup_rs_template::{Var, Vars};
 
 use crate::failures::bad_input;
 use crate::inventory_source;
@@ -191,7 +191,7 @@ impl AnsibleConfig {
 mod tests {
     use std::path::Path;
 
-    use k3sup_rs_ansible::inventory::Connection;
+    use k3sup_rs_inventory::Connection;
 
     use super::*;
 

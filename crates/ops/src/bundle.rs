@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::layout::Layout;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::Session;
 

@@ -1,12 +1,12 @@
 //! Lists and rotates the certificates and CAs of a cluster.
 
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::view::CertificateView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
+use k3sup_rs_inventory::{Host, Inventory};
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
+use k3sup_rs_protocol::layout::{Layout, Role};
+use k3sup_rs_protocol::view::CertificateView;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::client::{ClientResult, HostClient};

@@ -4,10 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use etcetera::BaseStrategy;
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::Inventory;
 
 use crate::failures::no_home;
 use crate::token::{self, TokenStore};

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::{Inventory, ValidationLevel};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::risk::Risk;
+use k3sup_rs_inventory::{Inventory, ValidationLevel};
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions, ProgressCallback};
 use k3sup_rs_runner::waiter::WaitContext;
 use k3sup_rs_runner::{Library, PlayDefaults, SharedSearchPaths};

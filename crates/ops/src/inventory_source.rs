@@ -1,22 +1,23 @@
 //! The forms of `-i` other than files and programs: a host list (`ops@web1,web2`), standard input
 //! (`-`), and the outputs of Terraform or OpenTofu. Each is converted to inventory text.
 
-use crate::failures::bad_input;
 use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use k3sup_rs_ansible::config::Config;
-use k3sup_rs_ansible::inventory::{Inventory, InventoryRequest, ValidationLevel};
-use k3sup_rs_ansible::template::LookupContext;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::secret::is_secret_name;
 use k3sup_rs_core::vault::Vault;
 use k3sup_rs_core::yaml::{SourceDiagnostic, report};
+use k3sup_rs_inventory::config::Config;
+use k3sup_rs_inventory::{Inventory, InventoryRequest, ValidationLevel};
 use k3sup_rs_runner::control::ControlMachine;
+use k3sup_rs_template::LookupContext;
 use serde_json::{Map, Value as Json, json};
+
+use crate::failures::bad_input;
 
 /// The inventory that is used when none is named.
 pub const DEFAULT_INVENTORY: &str = "inventory.yaml";
@@ -344,7 +345,7 @@ fn is_address(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_ansible::inventory::{Connection, ExtraVars};
+    use k3sup_rs_inventory::{Connection, ExtraVars};
 
     use super::*;
 

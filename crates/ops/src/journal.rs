@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use etcetera::BaseStrategy;
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_runner::history::{RunHistory, RunRecord, RunStatus};
 use k3sup_rs_runner::operator::owner;
 use k3sup_rs_runner::{Journal, JournalFooter, JournalHeader, history, step_journal};

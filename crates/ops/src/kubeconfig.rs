@@ -5,10 +5,6 @@ mod server_name;
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::inventory::{Connection, Host, Inventory};
-use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
-use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_core::address::bracketed;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::fs::expand_home;
@@ -16,8 +12,12 @@ use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_core::pki::files::write_private;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::settings;
+use k3sup_rs_inventory::{Connection, Host, Inventory};
 use k3sup_rs_k3s::kubeconfig::{adapt_for_remote_use, parse};
+use k3sup_rs_protocol::Facts;
+use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
 use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_template::Engine;
 use serde_json::Value as Json;
 
 pub use self::files::{merge_into, merge_into_list, replace};

@@ -2,8 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_cluster::protocol::KubernetesApi;
-use k3sup_rs_cluster::view::CertificateView;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, SUPERVISOR_PORT};
@@ -14,6 +12,8 @@ use k3sup_rs_node::node::agent::is_registered;
 use k3sup_rs_node::node::client;
 use k3sup_rs_node::node::client::ClientError;
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
+use k3sup_rs_protocol::KubernetesApi;
+use k3sup_rs_protocol::view::CertificateView;
 
 /// The default data directory of a node.
 const DATA_DIR: &str = "/var/lib/k3sup";

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
-use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::Facts;
+use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
 use k3sup_rs_ssh::Session;
 
 use crate::client::HostClient;

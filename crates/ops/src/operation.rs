@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::Facts;
 use k3sup_rs_runner::event::{ChangePlan, Event, EventSink};
 use k3sup_rs_safeguards::envelope::{
     ClusterRecords, Envelope, Supervisor, read_records, supervise,

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml::report;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_runner::event::{ChangePlan, Event, EventSink};
 use k3sup_rs_runner::reach::{InventoryConnector, ProgressCallback, fleet};
 use k3sup_rs_runner::{Fleet, Job, Library, Options, RunSummary, inspect_run, list};

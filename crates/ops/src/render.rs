@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::{Engine, Var};
-use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::layout::{Distribution, Role};
 use k3sup_rs_runner::LibraryFile;
 use k3sup_rs_runner::reach::fleet;
 use k3sup_rs_safeguards::{PreviewRequest, preview_with_warnings};
+use k3sup_rs_template::{Engine, Var};
 use serde_json::json;
 
 use crate::failures::bad_input;

@@ -1,9 +1,9 @@
 //! Removes nodes and all their data from hosts.
 
-use k3sup_rs_ansible::inventory::Host;
 use k3sup_rs_cluster::health::HealthScope;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::Host;
 
 use crate::Context;
 use crate::kubernetes::{health, require_other_api_server};

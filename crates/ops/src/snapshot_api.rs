@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::pki::{Token, files};
 use k3sup_rs_core::secret::Secret;
@@ -11,6 +10,7 @@ use k3sup_rs_node::node::client::ClientError;
 use k3sup_rs_node::node::config::ServerUrl;
 use k3sup_rs_node::node::snapshots::api::SnapshotRequest;
 use k3sup_rs_node::node::{client, trust};
+use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
 
 /// The timeout for saving a snapshot, excluding S3. It exceeds K3s's 2 minutes to allow for larger
 /// stores.

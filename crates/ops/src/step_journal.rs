@@ -1,7 +1,7 @@
 //! The journal of a command that changes hosts without a playbook.
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_runner::Journal;
 use k3sup_rs_runner::event::{Event, EventSink as _, Status, TaskResult};
 

@@ -1,6 +1,6 @@
 //! Helpers for unit tests.
 
-use k3sup_rs_ansible::inventory::{ExtraVars, Inventory};
+use k3sup_rs_inventory::{ExtraVars, Inventory};
 
 /// Loads an inventory from YAML `text`.
 pub(crate) fn inventory_of(text: &str) -> Inventory {

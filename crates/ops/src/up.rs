@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_runner::RunSummary;
 
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose, ensure_success};

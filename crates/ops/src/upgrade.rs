@@ -1,14 +1,13 @@
 //! Upgrades the nodes of a cluster, one server at a time.
 
-use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore};
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_inventory::{Host, Inventory, NodeSettings};
+use k3sup_rs_protocol::view::ClusterView;
 use k3sup_rs_runner::reach::fleet;
 use k3sup_rs_safeguards::{Requirement, require_nodes};
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use k3sup_rs_ansible::config::Config;
 use k3sup_rs_ansible::playbook::{Playbook, Setting, SpannedText};
-use k3sup_rs_ansible::template::{Engine, LookupContext};
 use k3sup_rs_cluster::logs::mask_configuration;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::config::Config;
 use k3sup_rs_ssh::{RemoteError, Session};
+use k3sup_rs_template::{Engine, LookupContext};
 use parking_lot::Mutex;
 
 use super::RunSummary;

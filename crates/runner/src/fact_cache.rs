@@ -7,11 +7,11 @@ use std::io::{self, Read as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use k3sup_rs_ansible::config::Config;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::fs;
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::pki::files::write_private;
+use k3sup_rs_inventory::config::Config;
 use serde_json::{Map, Value as Json, json};
 
 use crate::hooks::Hooks;

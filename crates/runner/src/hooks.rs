@@ -8,8 +8,8 @@ use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Play, Playbook, VarLayer};
-use k3sup_rs_cluster::protocol::{Change, Read};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_protocol::{Change, Read};
 use k3sup_rs_ssh::RemoteError;
 
 use crate::context::RunContext;

@@ -8,10 +8,10 @@ use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{
     DeferredError, Play, Playbook, SpannedText, Task, UnguardedTask, load_vars, parse_deferring,
 };
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
-use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition, report};
+use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_template::{Engine, Var, Vars};
 use serde_json::Value as Json;
 
 use crate::Options;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_ansible::playbook::program::PlayProgram;
 use k3sup_rs_ansible::playbook::{Play, layer};
-use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_template::{Engine, Vars};
 use serde::Serialize;
 
 use super::inspect::{inspect_run, limited_hosts, read};

@@ -8,13 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use k3sup_rs_ansible::inventory::{
+use k3sup_rs_ansible::plan::become_words;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::{
     Become as SaidBecome, BecomeMethod, Connection as Said, Host, HostKeys as SaidKeys, Inventory,
     Ssh, resolve_connection,
 };
-use k3sup_rs_ansible::plan::become_words;
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
-use k3sup_rs_core::secret::Secret;
 use k3sup_rs_lab::LabHost;
 use k3sup_rs_ssh::config::{LocalUser, Options, Settings, SshConfig};
 use k3sup_rs_ssh::hostkey::HostKeyMode;
@@ -23,6 +22,7 @@ use k3sup_rs_ssh::{
     Become, BecomeCommand, Binaries, ConnectOptions, Connection, Executor, Method, Progress,
     RemoteError, Route, Session, Target, Tunnel,
 };
+use k3sup_rs_template::{Engine, Var, Vars};
 use parking_lot::Mutex;
 
 use super::context::Connector;

@@ -9,9 +9,9 @@ use std::time::Instant;
 
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Inherited, Playbook, Setting, VarLayer};
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_template::Var;
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 
@@ -137,9 +137,9 @@ fn options_as_vars(options: &Options) -> BTreeMap<String, Var> {
 }
 
 /// Creates a template engine that can include the templates of `library`.
-fn engine(library: &Library) -> k3sup_rs_ansible::template::Engine {
+fn engine(library: &Library) -> k3sup_rs_template::Engine {
     let templates = library.clone();
-    k3sup_rs_ansible::template::Engine::with_loader(move |name| {
+    k3sup_rs_template::Engine::with_loader(move |name| {
         Ok(templates.template(name).ok().map(|library_file| library_file.file.text))
     })
 }

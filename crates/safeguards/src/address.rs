@@ -5,13 +5,7 @@
 
 use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::playbook::VarLayer;
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
-use k3sup_rs_cluster::addresses::{InstalledNode, NodeAddresses, first_address};
-use k3sup_rs_cluster::layout::{
-    Distribution, K3sNode, Layout, Role, address_fact, external_installation,
-};
-use k3sup_rs_cluster::protocol::{Facts, Read};
-use k3sup_rs_cluster::view::{Datastore, DiskView};
+use k3sup_rs_cluster::addresses::NodeAddresses;
 use k3sup_rs_cluster::virtual_ip::first_own_address;
 use k3sup_rs_core::address::authority;
 use k3sup_rs_core::limits::AGENT_HEALTH_PORT;
@@ -19,6 +13,13 @@ use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::settings::{configured_address, server_url};
 use k3sup_rs_distribution::{KubernetesNode, NodeInputs};
 use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_protocol::installed_node::{InstalledNode, first_address};
+use k3sup_rs_protocol::layout::{
+    Distribution, K3sNode, Layout, Role, address_fact, external_installation,
+};
+use k3sup_rs_protocol::view::{Datastore, DiskView};
+use k3sup_rs_protocol::{Facts, Read};
+use k3sup_rs_template::{Engine, Var, Vars};
 use serde_json::Value as Json;
 
 use crate::distribution::{node_reads, provisioner};

@@ -4,28 +4,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k3sup_rs_ansible::template::{Engine, Var};
 use k3sup_rs_cluster::addresses::AddressPlan;
 use k3sup_rs_cluster::bootstrap;
 use k3sup_rs_cluster::bootstrap::{Action, BootstrapPlan, Observation};
-use k3sup_rs_cluster::layout::{Distribution, Role, ServerComponents, external_installation};
-use k3sup_rs_cluster::protocol::{Facts, ReadResult};
 use k3sup_rs_cluster::safety::SafetyRule;
-use k3sup_rs_cluster::view::{ClusterView, DiskView};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_core::pki::token::{AGENT_USER, Token, TokenError};
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_distribution::settings::{configured_address, configured_server_address, server_url};
 use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_protocol::layout::{Distribution, Role, ServerComponents, external_installation};
+use k3sup_rs_protocol::view::{ClusterView, DiskView};
+use k3sup_rs_protocol::{Facts, ReadResult};
+use k3sup_rs_runner::hosts::fleet::{Fleet, FleetHost};
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_template::{Engine, Var};
 use serde_json::{Value as Json, json};
 
 use super::address::NodeLocation;
 use crate::distribution::provisioner;
 use crate::node_names::hosts_with_inventory_names;
 use crate::workloads::Workloads;
-use k3sup_rs_runner::hosts::fleet::{Fleet, FleetHost};
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The variables that describe the whole cluster.
 pub(super) const STATE_VARIABLES: &[&str] = &[

@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::variables::complete;
+use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
+use k3sup_rs_inventory::variables::complete;
+use k3sup_rs_runner::hooks::HookVarSource;
+use k3sup_rs_runner::hooks::HookVars;
+use k3sup_rs_template::Var;
+use serde_json::Value as Json;
+use serde_json::json;
 
 use crate::Run;
 use crate::cluster::VARS_AFTER_FACTS;
 use crate::distribution::server_keys;
 use crate::observe::ClusterRun as _;
-use k3sup_rs_ansible::playbook::VarLayer;
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_runner::hooks::HookVarSource;
-use k3sup_rs_runner::hooks::HookVars;
-use serde_json::Value as Json;
-use serde_json::json;
 
 /// Validates and normalizes these variables on each host whose facts are known, and locates the
 /// nodes again, because their addresses may be among them.

@@ -4,19 +4,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::checks::{NetworkTopology, RequiredPort};
-use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::VXLAN_PORT;
 use k3sup_rs_distribution::FirewallNeeds;
 use k3sup_rs_distribution::settings::configured_address;
 use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_protocol::layout::{Distribution, Role};
+use k3sup_rs_runner::variables::vars::PlayVars;
+use k3sup_rs_template::{Engine, Var, Vars};
 use serde_json::{Value as Json, json};
 
 use super::Run;
 use crate::distribution::provisioner;
-use k3sup_rs_runner::variables::vars::PlayVars;
 
 /// The ports between nodes with `cni: none`: the VXLAN of Cilium and Flannel, and Cilium's health checks.
 const PLUGIN_PORTS: [RequiredPort; 2] =

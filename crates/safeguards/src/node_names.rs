@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_ansible::inventory::has_two_names;
-use k3sup_rs_ansible::template::{Var, Vars};
-use k3sup_rs_cluster::protocol::Facts;
-use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_inventory::{NodeSettings, has_two_names};
+use k3sup_rs_protocol::Facts;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_template::{Var, Vars};
 
 use crate::Run;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// A host whose facts are known.
 struct Machine<'a> {
@@ -79,7 +78,7 @@ pub(crate) fn warn_about_kept_names(run: &Run<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::k3s::installed::K3sInstallation;
+    use k3sup_rs_protocol::k3s::installed::K3sInstallation;
     use serde_json::json;
 
     use super::*;

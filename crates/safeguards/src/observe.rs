@@ -1,5 +1,21 @@
 //! Observes the cluster of a run, and reports what is unsafe about it.
 
+use k3sup_rs_ansible::playbook::Playbook;
+use k3sup_rs_cluster::fence::FENCE_PATH;
+use k3sup_rs_cluster::safety::{SafetyRule, describe};
+use k3sup_rs_core::error::ExitCode;
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
+use k3sup_rs_distribution::Provisioner;
+use k3sup_rs_distribution::RunHost;
+use k3sup_rs_protocol::Read;
+use k3sup_rs_protocol::layout::{Distribution, Role};
+use k3sup_rs_protocol::view::ClusterView;
+use k3sup_rs_runner::event::Event;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::variables::vars::PlayVars;
+use k3sup_rs_template::{Var, Vars};
+
 use crate::cluster_variables::complete_cluster_variables;
 use crate::distribution::Provisioning;
 use crate::distribution::run_host;
@@ -10,23 +26,6 @@ use crate::phases::has_phase;
 use crate::phases::servers::select_participants;
 use crate::phases::virtual_ip::prepare_virtual_ip;
 use crate::{Phase, Run};
-use k3sup_rs_ansible::playbook::Playbook;
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_ansible::template::Vars;
-use k3sup_rs_cluster::fence::FENCE_PATH;
-use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::Read;
-use k3sup_rs_cluster::safety::{SafetyRule, describe};
-use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::error::ExitCode;
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_core::problem::Problem;
-use k3sup_rs_distribution::Provisioner;
-use k3sup_rs_distribution::RunHost;
-use k3sup_rs_runner::event::Event;
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::variables::vars::PlayVars;
 
 /// The maximum size of a fence file to read.
 const FENCE_BYTES_MAX: u64 = 64 * 1024;

@@ -7,11 +7,20 @@ use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{HostOrder, Play, Playbook};
-use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::risk::Risk;
+use k3sup_rs_runner::event::EventSink;
+use k3sup_rs_runner::execution::job::Job as TaskJob;
+use k3sup_rs_runner::execution::play::PlayState;
+use k3sup_rs_runner::execution::play_keywords::ResolvedKeywords;
+use k3sup_rs_runner::hooks::{HookVarSource, Hooks, HostHooks, LockTerms, PlannedStep, Review};
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::run::Playbooks;
+use k3sup_rs_runner::variables::vars::PlayVars;
+use k3sup_rs_runner::{Job, RunSummary};
+use k3sup_rs_template::Var;
 use serde_json::json;
 
 use crate::cluster::{ClusterState, STATE_VARIABLES};
@@ -24,15 +33,6 @@ use crate::token::{TokenPolicy, use_token};
 use crate::transaction::{self, Transactions};
 use crate::workloads::volumes::prepare_late_restores;
 use crate::{Phase, Run, cluster_variables, overrides};
-use k3sup_rs_runner::event::EventSink;
-use k3sup_rs_runner::execution::job::Job as TaskJob;
-use k3sup_rs_runner::execution::play::PlayState;
-use k3sup_rs_runner::execution::play_keywords::ResolvedKeywords;
-use k3sup_rs_runner::hooks::{HookVarSource, Hooks, HostHooks, LockTerms, PlannedStep, Review};
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::run::Playbooks;
-use k3sup_rs_runner::variables::vars::PlayVars;
-use k3sup_rs_runner::{Job, RunSummary};
 
 /// The state of the policy during a run.
 pub(crate) struct Policy<'a> {

@@ -6,14 +6,20 @@
 //! that are new or have a new address.
 
 use k3sup_rs_ansible::playbook::Playbook;
-use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::checks;
 use k3sup_rs_cluster::checks::ClusterFacts;
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{ProbeOutcome, ReadResult};
-use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::problem::{Check, Problem, Severity, Subject};
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::snapshots::ServerSnapshotStatus;
+use k3sup_rs_protocol::{ProbeOutcome, ReadResult};
+use k3sup_rs_runner::Job;
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_runner::event::{Event, EventSink};
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_template::Var;
 
 use super::address::NodeLocation;
 use super::survey::SurveyDepth;
@@ -29,12 +35,6 @@ use crate::rules::{self, Intent, RestartKind};
 use crate::survey::inspection::inspect_hosts;
 use crate::survey::{differences, safety_findings, survey};
 use crate::token::token_findings;
-use k3sup_rs_core::problem::Problem;
-use k3sup_rs_inventory::Inventory;
-use k3sup_rs_runner::Job;
-use k3sup_rs_runner::context::RunContext;
-use k3sup_rs_runner::event::{Event, EventSink};
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The purpose of a survey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,15 +13,20 @@ use std::sync::Arc;
 
 use futures::executor::block_on;
 use futures::future::BoxFuture;
-use k3sup_rs_ansible::inventory::{can_name_node, is_named_by_hostname};
-use k3sup_rs_ansible::template::{Reference, Syntax, Var, Vars};
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult};
 use k3sup_rs_cluster::safety::describe;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::network::NodeNetwork;
-use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_inventory::{NodeSettings, can_name_node, is_named_by_hostname};
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::{Facts, Read, ReadResult};
+use k3sup_rs_runner::event::{Event, EventSink};
+use k3sup_rs_runner::files::library::Library;
+use k3sup_rs_runner::hosts::fleet::{Fleet, FleetHost};
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::variables::vars::PlayVars;
+use k3sup_rs_runner::{Connector, Job, Options};
 use k3sup_rs_ssh::{RemoteError, Session};
+use k3sup_rs_template::{Reference, Syntax, Var, Vars};
 
 use self::config_check::check_node_files;
 use self::user_data::user_data_vars;
@@ -29,12 +34,6 @@ use crate::Run;
 use crate::cluster_variables::complete_cluster_variables;
 use crate::observe::ClusterRun as _;
 use crate::policy::new_run;
-use k3sup_rs_runner::event::{Event, EventSink};
-use k3sup_rs_runner::files::library::Library;
-use k3sup_rs_runner::hosts::fleet::{Fleet, FleetHost};
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::variables::vars::PlayVars;
-use k3sup_rs_runner::{Connector, Job, Options};
 
 /// The templates that do not use a node's settings, and so render even if those need its facts.
 const WITHOUT_SETTINGS: [&str; 4] =

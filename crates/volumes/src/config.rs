@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use chrono::{DateTime, Local};
-use k3sup_rs_cluster::layout::{Distribution, Layout};
-use k3sup_rs_cluster::protocol::SecretText;
 use k3sup_rs_cluster::snapshots::schedule::Schedule;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::SecretText;
+use k3sup_rs_protocol::layout::{Distribution, Layout};
 use serde::{Deserialize, Serialize};
 
 use crate::retention::Periods;

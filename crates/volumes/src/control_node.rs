@@ -3,9 +3,9 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_cluster::protocol::SecretText;
 use k3sup_rs_core::fs::{create_private_dir, parent, remove_dir_all, write_atomic};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::SecretText;
 
 use crate::config::local_path;
 use crate::restic::{Restic, TRANSFER_TIMEOUT};

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::KubernetesApi;
 use k3sup_rs_kube::{Client, LocalTransport, escape};
+use k3sup_rs_protocol::KubernetesApi;
 use serde_json::Value as Json;
 
 use crate::json::{annotation, items, text};

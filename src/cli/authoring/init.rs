@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use clap::builder::PossibleValue;
-use k3sup_rs_ansible::inventory::variables::{InventoryOutline, OutlineHost};
-use k3sup_rs_ansible::inventory::{Inventory, InventoryDocument, InventorySources};
-use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::{self, SourceDiagnostic};
+use k3sup_rs_inventory::variables::{InventoryOutline, OutlineHost};
+use k3sup_rs_inventory::{Inventory, InventoryDocument, InventorySources};
 use k3sup_rs_ops::inventory_source::{DEFAULT_INVENTORY, address_and_port};
+use k3sup_rs_protocol::layout::{Distribution, Role};
 
 use crate::cli::output;
 

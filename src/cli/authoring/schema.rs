@@ -1,7 +1,7 @@
 //! `k3sup-rs schema`: prints the JSON Schema of an inventory.
 
-use k3sup_rs_ansible::inventory::variables::{SchemaSubject, json_schema};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::variables::{SchemaSubject, json_schema};
 
 use crate::cli::output;
 

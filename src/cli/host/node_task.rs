@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::{HttpRequest, KubernetesApi};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_kube::maintenance::{end_interrupted_drains, resume_applications, stop_applications};
 use k3sup_rs_kube::{Client, LocalTransport};
+use k3sup_rs_protocol::{HttpRequest, KubernetesApi};
 
 use crate::cli::output;
 

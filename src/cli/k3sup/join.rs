@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use k3sup_rs_ansible::template::with_templates_disabled;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_ops::inventory_source::address_and_port;
 use k3sup_rs_ops::{adopt, cluster_state};
+use k3sup_rs_template::with_templates_disabled;
 use serde_json::{Map, Value as Json};
 
 use super::login::{Login, host_name, quoted};

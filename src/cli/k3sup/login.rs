@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_ops::server;
+use k3sup_rs_protocol::Facts;
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions};
 use k3sup_rs_ssh::Session;
 use serde_json::{Map, Value as Json};

@@ -13,11 +13,11 @@ mod save;
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_ansible::inventory::{Inventory, InventoryRequest, ValidationLevel};
-use k3sup_rs_cluster::k3s::installed::config_from_arguments;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::{Inventory, InventoryRequest, ValidationLevel};
 use k3sup_rs_ops::playbook_run::{PlaybookRun, Purpose};
 use k3sup_rs_ops::{self as ops, inventory_source};
+use k3sup_rs_protocol::k3s::installed::config_from_arguments;
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions};
 use login::Login;
 use serde_json::{Map, Value as Json, json};

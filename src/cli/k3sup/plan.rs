@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use k3sup_rs_cluster::k3s::installed::config_from_arguments;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml;
+use k3sup_rs_protocol::k3s::installed::config_from_arguments;
 use serde_json::{Map, Value as Json};
 
 use super::InventoryDraft;

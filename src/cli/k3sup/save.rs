@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_ops::kubeconfig;
 use k3sup_rs_runner::reach::InventoryConnector;
 

@@ -1,6 +1,6 @@
 //! The options of the commands that drain nodes.
 
-use k3sup_rs_ansible::inventory::variables::check_duration;
+use k3sup_rs_inventory::variables::check_duration;
 use k3sup_rs_ops::RunOptions;
 use serde_json::{Map, Value as Json, json};
 

@@ -139,7 +139,7 @@ fn text(snapshots: &[StoredSnapshot], now_unix_s: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::snapshots::SnapshotView;
+    use k3sup_rs_protocol::snapshots::SnapshotView;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! The SVG diagrams of the HTML report.
 
 use k3sup_rs_cluster::safety::node_of;
-use k3sup_rs_cluster::view::{ClusterView, NodeView};
+use k3sup_rs_protocol::view::{ClusterView, NodeView};
 use k3sup_rs_runner::history::{RunRecord, RunStatus};
 
 use super::html::escaped;

@@ -6,10 +6,10 @@ mod html;
 use std::time::{Duration, UNIX_EPOCH};
 
 use html::{escaped, table};
-use k3sup_rs_cluster::view::{CertificateView, ClusterView};
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 use k3sup_rs_ops::status::Overview;
 use k3sup_rs_ops::units::{age, bytes};
+use k3sup_rs_protocol::view::{CertificateView, ClusterView};
 use k3sup_rs_runner::history::{RunRecord, RunStatus};
 use serde::Deserialize;
 

@@ -1,6 +1,6 @@
 //! Tests the contents of the report and its HTML escaping.
 
-use k3sup_rs_cluster::view::{MemberView, NodeView};
+use k3sup_rs_protocol::view::{MemberView, NodeView};
 use k3sup_rs_runner::JournalHeader;
 
 use super::*;

@@ -5,7 +5,7 @@ use std::assert_matches;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Read, ReadResult};
+use k3sup_rs_protocol::{Change, CommandSpec, Read, ReadResult};
 use k3sup_rs_ssh::hostkey::HostKeyMode;
 use k3sup_rs_ssh::{ConnectOptions, RemoteError, SshTarget};
 use russh::keys::Algorithm;

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
+use k3sup_rs_protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_ssh::hostkey::{HostKeyMode, HostKeys};
 use k3sup_rs_ssh::ssh::keys::KeyRing;
 use k3sup_rs_ssh::{

@@ -6,9 +6,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, CommandSpec, FileContent, Read, ReadResult,
-};
+use k3sup_rs_protocol::{Change, ChangeResult, CommandSpec, FileContent, Read, ReadResult};
 use k3sup_rs_ssh::hostkey::HostKeyMode;
 use k3sup_rs_ssh::{Become, Method, RemoteError, Session, SshTarget};
 

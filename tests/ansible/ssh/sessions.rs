@@ -10,10 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, CommandSpec, FileContent, Read, ReadResult,
-};
 use k3sup_rs_lab::{LabHost, SSH_PORT};
+use k3sup_rs_protocol::{Change, ChangeResult, CommandSpec, FileContent, Read, ReadResult};
 use k3sup_rs_ssh::hostkey::{HostKeyMode, HostKeys};
 use k3sup_rs_ssh::{
     ConnectOptions, Connection, Executor, Progress, RemoteError, Session, SshTarget, Target,

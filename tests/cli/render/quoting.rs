@@ -1,6 +1,6 @@
 //! Property tests: the real parser of each format reads back what its quoting filter was given.
 
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_template::{Engine, Var, Vars};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 use proptest::test_runner::TestRunner;

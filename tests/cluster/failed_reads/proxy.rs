@@ -7,9 +7,9 @@ use std::process::Stdio;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::{HostError, Read, Request, Response};
 use k3sup_rs_executor::frame::{self, FrameError};
 use k3sup_rs_executor::lab::ROOT_VARIABLE;
+use k3sup_rs_protocol::{HostError, Read, Request, Response};
 use parking_lot::Mutex;
 use regex::Regex;
 use russh::keys::{PrivateKey, PublicKey};

@@ -6,7 +6,7 @@ mod transcript;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use k3sup_rs_cluster::snapshots::SnapshotFormat;
+use k3sup_rs_protocol::snapshots::SnapshotFormat;
 use serde_json::Value;
 
 use crate::support;

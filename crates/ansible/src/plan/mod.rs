@@ -18,7 +18,6 @@ pub use argument_names::check_argument_names;
 pub(crate) use argument_names::{RAW_PARAMS, missing_arguments};
 pub use describe::describe;
 pub use escalation::{become_words, check_become_method};
-pub use k3sup_rs_inventory::BECOME_VARIABLES;
 pub use restricted::is_restricted_variable;
 pub use safety::{QuorumHazard, check};
 pub(crate) use task::MODULE_DEFAULTS;

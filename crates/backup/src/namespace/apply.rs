@@ -1,8 +1,8 @@
 //! Carries out the steps of a restore. Each function returns notes on what it did differently.
 
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use k3sup_rs_kube::discovery::{Discovery, ObjectName};
 use k3sup_rs_kube::{Client, escape};
+use k3sup_rs_protocol::{ApiError, ApiVerb};
 use serde_json::Value as Json;
 
 use super::adaptation::{self, is_unconfigured_account};

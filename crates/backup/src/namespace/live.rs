@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_kube::discovery::{Discovery, ObjectName, version_path};
 use k3sup_rs_kube::maintenance::required_objects;
 use k3sup_rs_kube::manifests::pod_spec;
 use k3sup_rs_kube::{Client, escape};
+use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::adaptation::release_node_ports;

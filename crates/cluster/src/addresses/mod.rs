@@ -10,10 +10,10 @@ use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::{self, Problem, Severity, Subject};
 use k3sup_rs_core::quorum::quorum;
-pub use k3sup_rs_protocol::installed_node::{InstalledNode, first_address};
+use k3sup_rs_protocol::installed_node::{InstalledNode, first_address};
+use k3sup_rs_protocol::view::ClusterView;
 
 use crate::safety::node_of;
-use crate::view::ClusterView;
 
 /// What a reachable host and the inventory say about the host's node.
 #[derive(Clone, Debug, Default)]

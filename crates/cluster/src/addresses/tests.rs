@@ -1,5 +1,6 @@
+use k3sup_rs_protocol::view::MemberView;
+
 use super::*;
-use crate::view::MemberView;
 
 fn ip(octet: u8) -> IpAddr {
     IpAddr::from([10, 0, 0, octet])

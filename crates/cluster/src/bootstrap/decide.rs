@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::quorum::quorum;
+use k3sup_rs_protocol::view::{ClusterView, Datastore, DiskView};
 
 use super::{Action, BootstrapPlan, Observation, Step};
 use crate::safety::{SafetyRule, node_of};
 use crate::split_brain::have_disjoint_members;
-use crate::view::{ClusterView, Datastore, DiskView};
 
 /// Decides what each member of the store must do. `servers` lists all members in inventory order.
 /// `trust_absent` means that the user confirms that the unreachable servers have no data.

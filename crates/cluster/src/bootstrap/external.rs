@@ -70,8 +70,9 @@ fn warnings(servers: &[Observation]) -> Vec<Problem<SafetyRule>> {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_protocol::view::{ClusterView, Datastore, DiskView};
+
     use super::*;
-    use crate::view::{ClusterView, Datastore, DiskView};
 
     fn server(name: &str, ready: Option<bool>) -> Observation {
         let view = ready.map(|ready| ClusterView { ready, ..ClusterView::default() });

@@ -16,10 +16,10 @@ mod tests;
 
 pub use external::decide_external;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::view::{ClusterView, DiskView};
 use serde::{Deserialize, Serialize};
 pub use split::{decide, decide_keeping_sqlite};
 
-use super::view::{ClusterView, DiskView};
 use crate::safety::SafetyRule;
 
 /// The observed state of one server.

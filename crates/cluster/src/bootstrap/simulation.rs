@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use k3sup_rs_core::quorum::quorum;
+use k3sup_rs_protocol::view::{ClusterView, DiskView, MemberView};
 
 use super::{Action, Observation, Step};
 use crate::safety::node_of;
-use crate::view::{ClusterView, DiskView, MemberView};
 
 /// One server.
 #[derive(Clone, Debug, Default)]

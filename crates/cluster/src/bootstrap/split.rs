@@ -92,8 +92,9 @@ fn check_server_order(
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_protocol::view::ClusterView;
+
     use super::*;
-    use crate::view::ClusterView;
 
     fn server(name: &str, storeless: bool) -> Observation {
         Observation { name: name.to_owned(), reachable: true, storeless, ..Observation::default() }

@@ -241,7 +241,7 @@ fn a_single_servers_sqlite_becomes_the_store_before_others_join() {
     let mut servers = SimulatedCluster::new(3).observe();
     let disk =
         |datastore| Some(DiskView { cluster_id: "ab".into(), datastore, ..DiskView::default() });
-    servers[1].disk = disk(crate::view::Datastore::Sqlite);
+    servers[1].disk = disk(k3sup_rs_protocol::view::Datastore::Sqlite);
     assert_eq!(
         format_plan(&decide(&servers, false).unwrap()),
         "server2: Migrate; server1: Join via server2; server3: Join via server2"
@@ -249,7 +249,7 @@ fn a_single_servers_sqlite_becomes_the_store_before_others_join() {
     let kept = |servers: &[Observation]| format_plan(&decide_keeping_sqlite(servers).unwrap());
     assert!(kept(&servers).starts_with("server2: Migrate"));
     assert_eq!(kept(&servers[1..2]), "server2: Start");
-    servers[1].disk = disk(crate::view::Datastore::Dqlite);
+    servers[1].disk = disk(k3sup_rs_protocol::view::Datastore::Dqlite);
     let findings = decide(&servers, false).unwrap_err();
     assert_eq!(findings[0].check, SafetyRule::UnsupportedData);
     assert!(findings[0].message.starts_with("server2 has data in Dqlite"), "{findings:?}");

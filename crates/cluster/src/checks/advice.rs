@@ -2,9 +2,9 @@
 
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Check, Problem, Severity};
+use k3sup_rs_protocol::health::Aspect;
 
 use super::cluster_facts::ClusterFacts;
-use crate::health::Aspect;
 
 /// The checks that find causes, in the order in which these must be repaired.
 const CAUSES: &[Check] = &[

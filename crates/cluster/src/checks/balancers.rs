@@ -2,11 +2,11 @@
 
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Check, Problem};
+use k3sup_rs_protocol::layout::Role;
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::inspection::{BalancerInspection, Inspections};
 use super::installation::disabled_finding;
-use crate::layout::Role;
 
 /// Returns the findings of the load balancer on `host`.
 pub(super) fn check(

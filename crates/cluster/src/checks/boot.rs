@@ -1,6 +1,6 @@
 //! The kernel command line on a Raspberry Pi, which disables the memory cgroup by default.
 
-use crate::protocol::Facts;
+use k3sup_rs_protocol::Facts;
 
 /// The parameters that enable the memory cgroup. The first is for the current Raspberry Pi kernel
 /// (`cgroup_enable`), the second for older ones.

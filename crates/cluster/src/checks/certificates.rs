@@ -2,11 +2,11 @@
 
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Check, Problem};
+use k3sup_rs_protocol::view::CertificateView;
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::installation::restart_remedy;
 use super::limits::{CA_EXPIRY_WARNING_DAYS, LEAF_EXPIRY_WARNING_DAYS};
-use crate::view::CertificateView;
 
 const DAY_S: u64 = 86_400;
 
@@ -81,11 +81,10 @@ fn check_rotation(host: &HostObservation) -> Option<Problem> {
 #[cfg(test)]
 mod tests {
     use k3sup_rs_core::problem::Severity::{self, Bad, Good, Warning};
+    use k3sup_rs_protocol::layout::Distribution;
+    use k3sup_rs_protocol::view::ClusterView;
 
     use super::*;
-
-    use crate::layout::Distribution;
-    use crate::view::ClusterView;
 
     const NOW: u64 = 1_800_000_000;
 

@@ -2,16 +2,16 @@
 //! empty.
 
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::layout::{Distribution, Role};
+use k3sup_rs_protocol::snapshots::ServerSnapshotStatus;
+use k3sup_rs_protocol::view::{CertificateView, ClusterView, DiskView, MemberView};
+use k3sup_rs_protocol::{DiskSpeed, Facts, ProbeOutcome, ServiceFacts, Vitals};
 
 use super::counters::Counters;
 use crate::k3s::log::is_store_full;
-use crate::layout::{Distribution, Role};
-use crate::protocol::{DiskSpeed, Facts, ProbeOutcome, ServiceFacts, Vitals};
 use crate::rolling::skew::Version;
 use crate::safety::SafetyRule;
 use crate::safety::node_of;
-use crate::snapshots::ServerSnapshotStatus;
-use crate::view::{CertificateView, ClusterView, DiskView, MemberView};
 
 /// All observations of a cluster.
 #[derive(Clone, Debug, Default)]

@@ -3,10 +3,10 @@
 
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Check, Problem};
+use k3sup_rs_protocol::view::{Datastore, DiskView};
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use crate::safety::SafetyRule;
-use crate::view::{Datastore, DiskView};
 
 /// Runs all checks of this module.
 pub(super) fn check(cluster: &ClusterFacts) -> Vec<Problem> {
@@ -84,9 +84,9 @@ fn from_safety_finding(finding: &Problem<SafetyRule>) -> Option<Problem> {
 mod tests {
     use k3sup_rs_core::error::ExitCode;
     use k3sup_rs_core::problem::{Severity, exit_code};
+    use k3sup_rs_protocol::layout::Role;
 
     use super::*;
-    use crate::layout::Role;
 
     fn server(name: &str, disk: Option<DiskView>) -> HostObservation {
         HostObservation {

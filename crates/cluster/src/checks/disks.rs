@@ -5,6 +5,7 @@
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::fs::local_mounts::DeclaredMount;
 use k3sup_rs_core::problem::{Check, Problem};
+use k3sup_rs_protocol::DiskSpeed;
 
 use super::cluster_facts::{HostObservation, SpaceObservation};
 use super::inspection::HostInspection;
@@ -13,7 +14,6 @@ use super::limits::{
     STORE_HEADROOM_BYTES,
 };
 use super::text::{format_mib, format_ms, format_size, percent};
-use crate::protocol::DiskSpeed;
 
 /// Runs all checks of this module. `data_mount` is the mount point of the data directory's file system.
 pub(super) fn check(host: &HostObservation, data_mount: Option<&str>) -> Vec<Problem> {
@@ -286,12 +286,12 @@ fn check_speed(host: &HostObservation, speed: &Result<DiskSpeed, String>) -> Pro
 #[cfg(test)]
 mod tests {
     use k3sup_rs_core::problem::Severity;
+    use k3sup_rs_protocol::Facts;
+    use k3sup_rs_protocol::layout::Role;
+    use k3sup_rs_protocol::view::{ClusterView, DiskView, MemberView};
 
     use super::*;
     use crate::checks::limits::MIB;
-    use crate::layout::Role;
-    use crate::protocol::Facts;
-    use crate::view::{ClusterView, DiskView, MemberView};
 
     const GIB: u64 = 1024 * MIB;
 

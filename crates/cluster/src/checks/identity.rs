@@ -69,9 +69,9 @@ fn find_duplicates(
 #[cfg(test)]
 mod tests {
     use k3sup_rs_core::problem::Severity;
+    use k3sup_rs_protocol::Facts;
 
     use super::*;
-    use crate::protocol::Facts;
 
     fn host(name: &str, hostname: &str, machine_id: &str, address: &str) -> HostObservation {
         HostObservation {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_protocol::ServiceFacts;
+
 use super::link::LinkInspection;
 use super::requirements::{KubeletInspection, Prerequisite};
 use crate::fence::Fence;
-use crate::protocol::ServiceFacts;
 
 /// The inspections of the reachable hosts, by inventory name.
 pub type Inspections = BTreeMap<String, HostInspection>;

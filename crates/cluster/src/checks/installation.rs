@@ -3,12 +3,12 @@
 
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Check, Problem};
+use k3sup_rs_protocol::layout::Distribution;
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::inspection::{FileFault, FileKind, HostInspection};
 use super::store::best_view;
 use super::text::format_duration;
-use crate::layout::Distribution;
 use crate::profile::Profile;
 
 /// A node may end a few times at a boot, while it waits for the network or for the other servers.

@@ -156,10 +156,11 @@ fn causes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_protocol::layout::Role;
+    use k3sup_rs_protocol::view::{ClusterView, MemberView};
+
     use super::*;
     use crate::checks::counters::parse;
-    use crate::layout::Role;
-    use crate::view::{ClusterView, MemberView};
 
     const NOW: u64 = 1_800_000_000;
 

@@ -3,6 +3,8 @@
 
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Check, Problem};
+use k3sup_rs_protocol::Facts;
+use k3sup_rs_protocol::layout::Role;
 
 use super::boot::{MEMORY_CONTROL_GROUP, is_raspberry_pi};
 use super::cluster_facts::{ClusterFacts, HostObservation};
@@ -11,9 +13,7 @@ use super::limits::{
     SERVER_MEMORY_BYTES,
 };
 use super::text::format_size;
-use crate::layout::Role;
 use crate::profile::Profile;
-use crate::protocol::Facts;
 use crate::rolling::skew::Version;
 
 /// The architectures for which binaries are built.
@@ -191,12 +191,12 @@ fn ports(host: &HostObservation) -> Vec<Problem> {
 #[cfg(test)]
 mod tests {
     use k3sup_rs_core::problem::Severity;
+    use k3sup_rs_protocol::layout::Distribution;
+    use k3sup_rs_protocol::{Cgroups, Vitals};
 
     use super::*;
     use crate::checks::cluster_facts::PortObservation;
     use crate::checks::limits::MIB;
-    use crate::layout::Distribution;
-    use crate::protocol::{Cgroups, Vitals};
 
     fn host() -> HostObservation {
         let facts = Facts {

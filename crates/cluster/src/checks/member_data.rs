@@ -3,15 +3,15 @@
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Check, Problem};
 use k3sup_rs_core::quorum::quorum;
+use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_protocol::view::{Datastore, MemberView};
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::inspection::{HostInspection, Inspections};
 use super::installation::{credential_faults, describe_credentials};
 use super::nodes::last_failure;
 use super::store::best_view;
-use crate::layout::Distribution;
 use crate::profile::Profile;
-use crate::view::{Datastore, MemberView};
 
 /// The reason that a server cannot take part with its data.
 enum DataFault {

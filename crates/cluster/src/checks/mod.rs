@@ -53,13 +53,11 @@ pub use installation::is_shared_credential;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::{Check, Problem, refuse};
+use k3sup_rs_protocol::layout::Distribution;
 pub use link::{LINK_SCRIPT, LinkInspection};
 pub use network::{NetworkTopology, RequiredPort};
 pub use nodes::is_bolt_error;
-
 pub use secrets::{check_secrets, plain_secrets};
-
-use crate::layout::Distribution;
 
 /// Returns the problems that prevent a cluster from working, now or later.
 pub fn preflight(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Problem> {

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
 use k3sup_rs_core::problem::{Check, Problem};
+use k3sup_rs_protocol::ProbeOutcome;
+use k3sup_rs_protocol::layout::{Distribution, Role};
 
 use super::cluster_facts::{ClusterFacts, HostObservation, ProbeObservation};
 use super::inspection::Inspections;
 use super::limits::RTT_WARNED_US;
 use super::text::format_ms;
-use crate::layout::{Distribution, Role};
 use crate::profile::Profile;
-use crate::protocol::ProbeOutcome;
 
 /// K3s's heartbeat interval, which advice for a slow network must not shorten.
 const ADVISED_HEARTBEAT_MIN_MS: u64 = 500;

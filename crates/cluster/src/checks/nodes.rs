@@ -4,6 +4,8 @@
 
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Check, Problem};
+use k3sup_rs_protocol::layout::{Distribution, Role};
+use k3sup_rs_protocol::log_components::{CONTAINERD, component_named_in};
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::inspection::Inspections;
@@ -13,8 +15,6 @@ use super::store::best_view;
 use super::symptoms::{OUTAGE_CAUSES, Symptoms, cause_suffix};
 use crate::k3s::causes::LogCause;
 use crate::k3s::log::{failure_message, reports_leader_loss};
-use crate::layout::{Distribution, Role};
-use crate::logs::{CONTAINERD, component_named_in};
 use crate::profile::Profile;
 
 /// The errors and panics of bbolt for a damaged file.
@@ -185,7 +185,8 @@ pub(super) fn awaited_servers<'a>(
 fn is_stuck_behind(cluster: &ClusterFacts, host: &HostObservation) -> bool {
     let (Some(own), Some(counters)) = (&host.view, &host.counters) else { return false };
     let mut members = best_view(cluster).into_iter().flat_map(|view| &view.members);
-    let responds = |member: &crate::view::MemberView| member.healthy || member.version.is_some();
+    let responds =
+        |member: &k3sup_rs_protocol::view::MemberView| member.healthy || member.version.is_some();
     cluster.distribution == Distribution::Embedded
         && cluster.has_ready_server()
         && own.leader_id.is_some()
@@ -279,10 +280,10 @@ fn repair(cluster: &ClusterFacts, host: &HostObservation, foreign_drop_ins: &[St
 #[cfg(test)]
 mod tests {
     use k3sup_rs_core::problem::Severity;
+    use k3sup_rs_protocol::ServiceFacts;
+    use k3sup_rs_protocol::view::ClusterView;
 
     use super::*;
-    use crate::protocol::ServiceFacts;
-    use crate::view::ClusterView;
 
     fn host() -> HostObservation {
         HostObservation {

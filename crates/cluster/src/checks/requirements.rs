@@ -4,10 +4,10 @@
 //! A finding is bad only if the requirement is new to the host, so a working cluster is not refused.
 
 use k3sup_rs_core::problem::{Check, Problem, Severity};
+use k3sup_rs_protocol::layout::Distribution;
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::machine::check_cgroups;
-use crate::layout::Distribution;
 use crate::rolling::skew::Version;
 
 /// A major and a minor version.
@@ -222,9 +222,10 @@ fn missing(prerequisite: Prerequisite, target: Series) -> Problem {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_protocol::{Cgroups, Facts};
+
     use super::Severity::{Bad, Good, Warning};
     use super::*;
-    use crate::protocol::{Cgroups, Facts};
 
     fn kubelet(installed: Option<u8>, target: u8) -> KubeletInspection {
         let version = |minor| Version::parse(&format!("1.{minor}.0"));
@@ -291,7 +292,7 @@ mod tests {
     #[test]
     fn only_a_new_node_is_refused_for_its_system_and_never_for_the_policy() {
         let new = HostObservation::default();
-        let view = Some(crate::view::ClusterView::default());
+        let view = Some(k3sup_rs_protocol::view::ClusterView::default());
         let running = HostObservation { view, ..HostObservation::default() };
         let [k3s, built_in] = [Distribution::K3s, Distribution::Embedded]
             .map(|distribution| ClusterFacts { distribution, ..ClusterFacts::default() });

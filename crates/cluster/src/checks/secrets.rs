@@ -2,9 +2,9 @@
 
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Check, Problem};
+use k3sup_rs_protocol::StoredSecrets;
 
 use super::workloads::names;
-use crate::protocol::StoredSecrets;
 
 /// Describes the Secrets that are in plain text, if there are any.
 pub fn plain_secrets(stored: &StoredSecrets) -> Option<String> {

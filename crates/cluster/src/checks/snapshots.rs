@@ -1,13 +1,14 @@
 //! Checks that each server has a good snapshot in the expected location.
 
-use super::cluster_facts::ClusterFacts;
-use super::store::best_view;
-use super::text::format_duration;
-use crate::snapshots::ServerSnapshotStatus;
-use crate::snapshots::schedule::Schedule;
 use chrono::DateTime;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Check, Problem};
+use k3sup_rs_protocol::snapshots::ServerSnapshotStatus;
+
+use super::cluster_facts::ClusterFacts;
+use super::store::best_view;
+use super::text::format_duration;
+use crate::snapshots::schedule::Schedule;
 
 /// Evaluates built-in servers by their own reports, and K3s servers by the snapshots found on them.
 pub(super) fn check(cluster: &ClusterFacts) -> Vec<Problem> {
@@ -55,11 +56,11 @@ fn check_server(cluster: &ClusterFacts, status: &ServerSnapshotStatus) -> Vec<Pr
 #[cfg(test)]
 mod tests {
     use k3sup_rs_core::problem::Severity;
+    use k3sup_rs_protocol::layout::Role;
+    use k3sup_rs_protocol::view::ClusterView;
 
     use super::*;
     use crate::checks::HostObservation;
-    use crate::layout::Role;
-    use crate::view::ClusterView;
 
     #[test]
     fn a_backup_that_is_not_where_it_should_be_is_bad() {

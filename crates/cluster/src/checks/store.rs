@@ -5,6 +5,7 @@
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Check, Problem, Severity};
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
+use k3sup_rs_protocol::view::{ClusterView, MemberView};
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::limits::{
@@ -14,7 +15,6 @@ use super::nodes::describe_unresponsive;
 use super::symptoms::{SLOWDOWN_CAUSES, Symptoms, cause_suffix};
 use super::text::{format_duration, format_size, percent};
 use crate::safety::node_of;
-use crate::view::{ClusterView, MemberView};
 
 /// Runs all checks of this module.
 pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Problem> {

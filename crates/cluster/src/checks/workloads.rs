@@ -2,8 +2,7 @@
 
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Check, Problem};
-
-use crate::protocol::ConditionState;
+use k3sup_rs_protocol::ConditionState;
 
 /// The number of objects that a finding names.
 const NAMES_MAX: usize = 10;

@@ -15,8 +15,8 @@ pub struct FileStatus {
     mtime: f64,
 }
 
-impl From<&crate::protocol::PathFacts> for FileStatus {
-    fn from(facts: &crate::protocol::PathFacts) -> Self {
+impl From<&k3sup_rs_protocol::PathFacts> for FileStatus {
+    fn from(facts: &k3sup_rs_protocol::PathFacts) -> Self {
         let modified = std::time::Duration::from_nanos(facts.inode.modified_ns.unsigned_abs());
         let checksum = facts.sha256.clone().unwrap_or_default();
         Self { exists: true, checksum, mtime: modified.as_secs_f64() }

@@ -1,8 +1,9 @@
 //! Files the faults of a cluster's health under `doctor`'s checks.
 
 use k3sup_rs_core::problem::{Check, Problem, Severity};
+use k3sup_rs_protocol::health::Aspect;
 
-use super::{Aspect, ClusterHealth};
+use super::ClusterHealth;
 
 fn under_check(assessment: &Problem<Aspect>) -> Problem {
     let aspect = assessment.check;

@@ -2,10 +2,11 @@
 
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::ApiError;
+use k3sup_rs_protocol::health::Aspect;
+use k3sup_rs_protocol::view::ClusterView;
 
-use super::{Aspect, HealthFacts, HealthScope, HostHealthFacts, bad, good, unknown, warning};
-use crate::protocol::ApiError;
-use crate::view::ClusterView;
+use super::{HealthFacts, HealthScope, HostHealthFacts, bad, good, unknown, warning};
 
 pub(super) fn assess(facts: &HealthFacts) -> Vec<Problem<Aspect>> {
     let mut all = vec![store(facts.store())];

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::Problem;
-
-use super::{
-    Aspect, ClusterHealth, ClusterObjects, DnsPod, DnsState, HealthFacts, HealthProbe,
-    HealthProbeResult, HostHealthFacts, bad, good, unknown, warning,
+use k3sup_rs_protocol::health::{
+    Aspect, ClusterObjects, DnsPod, DnsState, HealthProbe, HealthProbeResult,
 };
+
+use super::{ClusterHealth, HealthFacts, HostHealthFacts, bad, good, unknown, warning};
 
 const KUBECTL: &str = "kubectl -n kube-system";
 

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{ClusterObjects, HealthProbe, HealthProbeResult, HealthScope};
-use crate::layout::Distribution;
-use crate::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
+use k3sup_rs_protocol::health::{ClusterObjects, HealthProbe, HealthProbeResult};
+use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_protocol::view::ClusterView;
+
+use super::HealthScope;
 use crate::split_brain::best_view;
-use crate::view::ClusterView;
 
 /// All observations of a cluster's health.
 #[derive(Clone, Debug, Default)]

@@ -17,15 +17,10 @@ mod workloads;
 
 pub use facts::{HealthFacts, HealthSettings, HostHealthFacts};
 use k3sup_rs_core::problem::{Problem, Severity};
-pub use k3sup_rs_protocol::health::{
-    Applications, Aspect, ClusterObjects, DeletedClaim, DnsPod, DnsState, HealthProbe,
-    HealthProbeResult, HostPort, NodeState, ObjectFault, RefusedShare, Rollout, RolloutState,
-    StalePod, StartFailureCause, TakenVolume, WorkloadCause, WorkloadState,
-};
+use k3sup_rs_protocol::health::{Aspect, NodeState, WorkloadState};
+use k3sup_rs_protocol::view::ClusterView;
 pub use nodes::lacks_kubelet;
 pub(crate) use workloads::OUTAGES;
-
-use crate::view::ClusterView;
 
 /// The extent of an observation. Each includes those before it, and takes one more round trip.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

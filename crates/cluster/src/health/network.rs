@@ -4,12 +4,10 @@ use std::net::SocketAddr;
 
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Problem, Severity};
+use k3sup_rs_protocol::health::{Aspect, ClusterObjects, HealthProbe, HealthProbeResult, HostPort};
 
 use super::probes::{BRIDGE_FILTER, IP_FORWARD};
-use super::{
-    Aspect, ClusterObjects, HealthFacts, HealthProbe, HealthProbeResult, HostHealthFacts, HostPort,
-    bad, good, unknown, warning,
-};
+use super::{HealthFacts, HostHealthFacts, bad, good, unknown, warning};
 use crate::checks::workloads::names;
 
 /// The value of the finding about pods that have an address from their Node's former network.

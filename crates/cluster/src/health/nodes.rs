@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::limits::KUBELET_PORT;
 use k3sup_rs_core::problem::Problem;
-
-use super::{
-    Aspect, ClusterObjects, HealthFacts, HealthProbe, HealthProbeResult, HealthScope,
-    HostHealthFacts, NodeState, ObjectFault, StartFailureCause, bad, good, unknown, warning,
+use k3sup_rs_protocol::health::{
+    Aspect, ClusterObjects, HealthProbe, HealthProbeResult, NodeState, ObjectFault,
+    StartFailureCause,
 };
+use k3sup_rs_protocol::layout::Distribution;
+
+use super::{HealthFacts, HealthScope, HostHealthFacts, bad, good, unknown, warning};
 use crate::checks::workloads::names;
-use crate::layout::Distribution;
 use crate::rolling::skew::{Version, select_version};
 
 /// The value of the finding about a Node that is not Ready.

@@ -2,10 +2,11 @@
 
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Problem, Severity};
+use k3sup_rs_protocol::health::{Aspect, ClusterObjects, ObjectFault};
+use k3sup_rs_protocol::layout::Distribution;
 
-use super::{Aspect, ClusterObjects, HealthFacts, ObjectFault, bad, unknown, warning};
+use super::{HealthFacts, bad, unknown, warning};
 use crate::checks::workloads::names;
-use crate::layout::Distribution;
 
 pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Problem<Aspect>> {
     let (mut all, mut claims, mut balancers) = (Vec::new(), Vec::new(), Vec::new());

@@ -2,7 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::{DnsPod, HealthFacts, HealthProbe, HealthProbeResult, HostHealthFacts, WorkloadState};
+use k3sup_rs_protocol::health::{DnsPod, HealthProbe, HealthProbeResult, WorkloadState};
+
+use super::{HealthFacts, HostHealthFacts};
 
 /// The number of nodes whose pods each node probes, which bounds the cost on a large cluster.
 const TARGETS_MAX: usize = 6;

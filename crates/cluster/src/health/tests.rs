@@ -1,8 +1,12 @@
 use std::net::{IpAddr, SocketAddr};
 
-use super::HealthProbeResult::{Failed, NoRoute, Passed, WrongAnswer};
+use k3sup_rs_protocol::ApiError;
+use k3sup_rs_protocol::health::HealthProbeResult::{Failed, NoRoute, Passed, WrongAnswer};
+use k3sup_rs_protocol::health::{
+    ClusterObjects, DnsPod, DnsState, HealthProbe, HealthProbeResult, HostPort, ObjectFault,
+};
+
 use super::*;
-use crate::protocol::ApiError;
 
 const API: ([u8; 4], u16) = ([10, 43, 0, 1], 443);
 const DNS: ([u8; 4], u16) = ([10, 43, 0, 10], 53);
@@ -169,7 +173,9 @@ fn a_silent_kubelet_counts_against_a_restarted_api_server_but_not_against_anothe
 fn stale_addresses_are_a_fault_of_flannel_but_not_of_the_restart_that_registered_the_node() {
     let mut facts = timing_out(cluster(), |_, _| false);
     let before = assess(&facts);
-    objects(&mut facts).stale_pods.insert("a1".to_owned(), vec![super::StalePod::default()]);
+    objects(&mut facts)
+        .stale_pods
+        .insert("a1".to_owned(), vec![k3sup_rs_protocol::health::StalePod::default()]);
     assert_one_problem(&facts, "bad a1: its Node was registered again", "replaces those pods");
     assert!(crate::rolling::gates::regressions(&before, &assess(&facts), &["a1"]).is_empty());
     facts.settings.has_custom_network = true;

@@ -1,11 +1,11 @@
 //! The findings about applications that have no ready pod.
 
 use k3sup_rs_core::problem::Problem;
-
-use super::{
-    Aspect, ClusterObjects, HealthFacts, HealthProbe, NodeState, ObjectFault, WorkloadCause,
-    WorkloadState, bad, warning,
+use k3sup_rs_protocol::health::{
+    Aspect, ClusterObjects, HealthProbe, NodeState, ObjectFault, WorkloadCause, WorkloadState,
 };
+
+use super::{HealthFacts, bad, warning};
 
 const NO_READY_POD: &str = "no ready pod";
 const NO_CONNECTION: &str = "no connection";

@@ -1,9 +1,8 @@
 //! Reads the settings of a Kubernetes component from a node's configuration, as K3s and the built-in
 //! node pass them on (k3s `pkg/util/args.go`).
 
+use k3sup_rs_protocol::k3s::flags;
 use serde_json::Value as Json;
-
-use super::flags;
 
 /// The kubelet's flags whose fields have other names.
 const FIELD_NAMES: [(&str, &str); 7] = [

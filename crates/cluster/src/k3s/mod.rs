@@ -16,7 +16,6 @@ pub mod token;
 pub use causes::{LogCause, classify};
 pub use components::ComponentSettings;
 pub use exclusive_flags::K3S_ONLY;
-pub use k3sup_rs_protocol::k3s::{flags, installed};
 
 /// The packaged components that K3s's `disable` can name, besides the user's own manifests.
 pub const PACKAGED_COMPONENTS: [&str; 6] =

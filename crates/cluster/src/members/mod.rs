@@ -7,9 +7,9 @@ mod tests;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
+use k3sup_rs_protocol::view::{ClusterView, MemberView};
 
 use super::safety::{SafetyRule, node_of};
-use super::view::{ClusterView, MemberView};
 
 /// The impact of removing a node from the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,11 +1,11 @@
 //! Tests node removal for selected clusters, for all small clusters, and for every prefix of a
 //! replacement.
 
+use k3sup_rs_protocol::view::NodeView;
 use proptest::prelude::*;
 
 use super::*;
 use crate::safety::describe;
-use crate::view::NodeView;
 
 fn view(up: &[bool]) -> ClusterView {
     let member = |(at, up): (usize, &bool)| MemberView {

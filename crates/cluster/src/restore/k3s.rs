@@ -6,8 +6,9 @@
 //! cause that. The fence, a file that marks a restore as in progress on a server, therefore lists
 //! the previous names in `past`. Its `first` is the server that is reset, which the others join.
 
+use k3sup_rs_protocol::view::DiskView;
+
 use crate::fence::{Fence, FenceOperation};
-use crate::view::DiskView;
 
 /// The placeholder ID of the cluster from before the restore.
 const PRE_RESTORE_CLUSTER: &str = "before";

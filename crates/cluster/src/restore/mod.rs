@@ -21,12 +21,12 @@ mod tests;
 
 pub use k3s::cluster_of_k3s;
 pub use k3sup_rs_core::member::LogEnd;
+use k3sup_rs_protocol::view::DiskView;
 pub use old_cluster::{OLD_CLUSTER_PATH, OldCluster, RollbackObstacle};
 use serde::{Deserialize, Serialize};
 pub use steps::{next, next_batch};
 
 use super::fence::{Fence, FenceOperation, FenceStage};
-use super::view::DiskView;
 
 /// The observed state of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

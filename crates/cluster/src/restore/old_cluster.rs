@@ -1,11 +1,11 @@
 //! Describes the cluster that a restore replaces, and decides whether a rollback can return to it.
 
 use k3sup_rs_core::quorum::quorum;
+use k3sup_rs_protocol::view::ClusterView;
 use serde::{Deserialize, Serialize};
 
 use super::{RestoreIntent, RestoreServerState};
 use crate::fence::{Fence, FenceOperation};
-use crate::view::ClusterView;
 
 /// The path of the [`OldCluster`] on each server of a restore, relative to the data directory.
 pub const OLD_CLUSTER_PATH: &str = "server/old-cluster.json";
@@ -124,8 +124,9 @@ impl OldCluster {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_protocol::view::{DiskView, MemberView};
+
     use super::*;
-    use crate::view::{DiskView, MemberView};
 
     fn server(name: &str, member: Option<&str>) -> RestoreServerState {
         let disk = |member: &str| DiskView { member_name: member.into(), ..DiskView::default() };

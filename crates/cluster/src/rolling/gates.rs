@@ -1,8 +1,9 @@
 //! The conditions of a rolling change that concern Kubernetes rather than the store's quorum.
 
 use k3sup_rs_core::problem::{Problem, Severity};
+use k3sup_rs_protocol::health::Aspect;
 
-use crate::health::{Aspect, ClusterHealth, follows_a_deleted_node, is_loss_of_node};
+use crate::health::{ClusterHealth, follows_a_deleted_node, is_loss_of_node};
 use crate::safety::SafetyRule;
 
 /// Returns a key that sorts the most broken servers first: stopping them costs the least, and may

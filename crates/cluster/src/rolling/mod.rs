@@ -13,11 +13,11 @@ mod version;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::quorum::quorum;
+use k3sup_rs_protocol::layout::ServerComponents;
+use k3sup_rs_protocol::view::{ClusterView, MemberView};
 pub use server_order::ServerCondition;
 
-use super::layout::ServerComponents;
 use super::safety::{SafetyRule, node_of};
-use super::view::{ClusterView, MemberView};
 
 /// The maximum lag, in log entries, at which a member counts as caught up. While clients write, a
 /// follower is always slightly behind.

@@ -1,8 +1,9 @@
 //! The one order in which every rolling operation takes the servers.
 
+use k3sup_rs_protocol::layout::ServerComponents;
+use k3sup_rs_protocol::view::ClusterView;
+
 use super::{is_leader, member_of};
-use crate::layout::ServerComponents;
-use crate::view::ClusterView;
 
 /// The facts that decide a server's place in a rolling operation.
 #[derive(Clone, Copy, Debug)]

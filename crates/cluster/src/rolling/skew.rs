@@ -4,9 +4,9 @@
 
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::layout::Distribution;
 
 pub use super::version::{Version, is_newer};
-use crate::layout::Distribution;
 use crate::safety::SafetyRule;
 
 /// The maximum number of minor versions that a kubelet may be behind the API servers.

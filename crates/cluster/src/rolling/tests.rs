@@ -1,10 +1,10 @@
 //! Example-based and property tests of the rolling order and its checks.
 
+use k3sup_rs_protocol::view::NodeView;
 use proptest::prelude::*;
 
 use super::*;
 use crate::safety::describe;
-use crate::view::NodeView;
 
 fn member(number: usize, voter: bool, healthy: bool, lag: u64) -> MemberView {
     MemberView {

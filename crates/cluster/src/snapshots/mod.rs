@@ -7,7 +7,6 @@ mod name;
 mod retention;
 pub mod schedule;
 
-pub use k3sup_rs_protocol::snapshots::{ServerSnapshotStatus, SnapshotFormat, SnapshotView};
 pub use name::{
     CHANGE_SAFETY_BASE, SAFETY_BASE, SnapshotName, check_base, check_file_name, is_safety_snapshot,
 };

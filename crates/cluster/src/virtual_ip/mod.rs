@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use k3sup_rs_protocol::{Facts, Nic, NicAddress, ServiceFacts};
 use serde::Serialize;
-
-use crate::protocol::{Facts, Nic, NicAddress, ServiceFacts};
 
 /// The service that runs the cluster's keepalived, beside any that the user runs.
 pub const SERVICE: &str = "k3sup-vip";

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::ConditionRequest;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::ConditionRequest;
 use serde_json::Value as Json;
 
 use super::unmet;

@@ -1,10 +1,10 @@
 //! The conditions that the inventory lists.
 
-use k3sup_rs_cluster::protocol::{ApiError, ObjectCondition};
 use k3sup_rs_core::object_ref::ObjectRef;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::secret::MASK;
 use k3sup_rs_core::yaml::did_you_mean;
+use k3sup_rs_protocol::{ApiError, ObjectCondition};
 use serde_json::Value as Json;
 
 use super::unmet;

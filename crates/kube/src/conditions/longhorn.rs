@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::protocol::{ApiError, ConditionRequest};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::{ApiError, ConditionRequest};
 use serde_json::Value as Json;
 
 use super::unmet;

@@ -5,8 +5,8 @@ mod ceph;
 mod listed;
 pub(crate) mod longhorn;
 
-use k3sup_rs_cluster::protocol::{ApiError, ConditionRequest, ConditionState};
 use k3sup_rs_core::problem::{Check, Problem};
+use k3sup_rs_protocol::{ApiError, ConditionRequest, ConditionState};
 use serde_json::Value as Json;
 
 use self::longhorn::Longhorn;

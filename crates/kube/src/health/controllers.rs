@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
+use k3sup_rs_protocol::{ApiError, ApiVerb};
 use serde_json::json;
 
 use crate::Client;

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::{DnsPod, DnsState};
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
+use k3sup_rs_protocol::health::{DnsPod, DnsState};
 
 use super::named;
 use crate::Client;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::ObjectFault;
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
+use k3sup_rs_protocol::health::ObjectFault;
 
 use crate::objects::{EndpointSlice, Pod, Service};
 use crate::{Client, ClusterObjects};

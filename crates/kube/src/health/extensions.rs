@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::health::ObjectFault;
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
+use k3sup_rs_protocol::health::ObjectFault;
+use k3sup_rs_protocol::{ApiError, ApiVerb};
 use serde_json::{Value as Json, json};
 
 use super::named;

@@ -12,8 +12,8 @@ mod pods;
 mod probes;
 mod unimplemented;
 
-use k3sup_rs_cluster::health::{Aspect, ClusterObjects as Summary, ObjectFault};
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
+use k3sup_rs_protocol::health::{Aspect, ClusterObjects as Summary, ObjectFault};
 pub(crate) use probes::run_probes;
 
 use crate::objects::{Endpoints, Pod, Service};

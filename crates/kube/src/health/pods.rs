@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use k3sup_rs_cluster::health::{HostPort, NodeState, ObjectFault, StartFailureCause};
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
+use k3sup_rs_protocol::health::{HostPort, NodeState, ObjectFault, StartFailureCause};
 
 use crate::Client;
 use crate::objects::{ContainerStatus, Event, NetworkPolicy, Pod};

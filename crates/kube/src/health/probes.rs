@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use k3sup_rs_cluster::health::HealthProbeResult::{
-    Failed, Inconclusive, NoRoute, Passed, PolicyRoute, WrongAnswer,
+use k3sup_rs_protocol::health::HealthProbe;
+use k3sup_rs_protocol::health::HealthProbeResult::{
+    self, Failed, Inconclusive, NoRoute, Passed, PolicyRoute, WrongAnswer,
 };
-use k3sup_rs_cluster::health::{HealthProbe, HealthProbeResult};
 use parking_lot::Mutex;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, sleep, timeout, timeout_at};

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::ObjectFault;
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
+use k3sup_rs_protocol::health::ObjectFault;
 
 use crate::ClusterObjects;
-
 use crate::objects::{Claim, PersistentVolume, Pod, Service, StorageClass};
 use crate::workloads::{deleted_claims, taken_volumes};
 

@@ -3,8 +3,8 @@
 //! Running pods outlive a dead webhook, a stricter Pod Security level, or a deleted service account or key.
 
 use futures::future::try_join_all;
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::ApiError;
 use serde_json::{Value as Json, json};
 
 use super::planning::Surroundings;

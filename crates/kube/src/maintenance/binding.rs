@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
+use k3sup_rs_protocol::{ApiError, ApiVerb};
 use serde_json::json;
 
 use super::Record;

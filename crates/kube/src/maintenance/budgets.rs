@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::ApiError;
 
 use super::planning::{Surroundings, pods_in};
 use crate::objects::{DisruptionBudget, Pod};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::object_ref::ObjectRef;
+use k3sup_rs_protocol::ApiError;
 use serde::Deserialize as _;
 use serde_json::Value as Json;
 use tokio::time::{Instant, timeout_at};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb, DrainOptions};
+use k3sup_rs_protocol::{ApiError, ApiVerb, DrainOptions};
 use serde_json::{Value as Json, json};
 
 use super::budgets::blocking_budgets;

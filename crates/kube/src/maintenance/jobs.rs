@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::{ApiError, DrainOptions};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::{ApiError, DrainOptions};
 use serde_json::Value as Json;
 
 use super::planning::movable_pods;

@@ -1,6 +1,6 @@
 //! Moves pods off the nodes that the operator has declared lost, which Kubernetes does only after five minutes.
 
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
 
 use super::planning::pods_on;
 use crate::Client;

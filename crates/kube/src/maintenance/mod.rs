@@ -29,10 +29,8 @@ pub(crate) mod withdrawal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::{
-    ApiError, DrainObstacles, DrainOptions, Maintenance, MaintenancePlan,
-};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::{ApiError, DrainObstacles, DrainOptions, Maintenance, MaintenancePlan};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 

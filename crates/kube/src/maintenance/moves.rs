@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::protocol::MovingHostPath;
+use k3sup_rs_protocol::MovingHostPath;
 use serde::Deserialize as _;
 
 use super::planning::Surroundings;

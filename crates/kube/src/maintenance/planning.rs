@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
-use k3sup_rs_cluster::health::DeletedClaim;
-use k3sup_rs_cluster::protocol::{ApiError, Maintenance, MaintenancePlan};
+use k3sup_rs_protocol::health::DeletedClaim;
+use k3sup_rs_protocol::{ApiError, Maintenance, MaintenancePlan};
 use serde_json::Value as Json;
 
 use super::budgets::blocking_budgets;
@@ -240,11 +240,10 @@ pub(crate) fn tolerates_cordon(pod: &Pod) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::DrainOptions;
+    use k3sup_rs_protocol::DrainOptions;
     use serde_json::json;
 
     use super::*;
-
     use crate::objects::samples::{budget, node, parse, pod};
 
     fn plan(nodes: &[&str], budgets: Vec<DisruptionBudget>) -> MaintenancePlan {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
 
 use super::{Record, finish};
 use crate::Client;

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::protocol::{ApiError, PodProbe};
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::{ApiError, PodProbe};
 use serde_json::Value as Json;
 
 use super::images;

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::observed::ReadError;
+use k3sup_rs_protocol::ApiError;
 use serde::{Deserialize as _, Serialize};
 use serde_json::{Value as Json, json};
 

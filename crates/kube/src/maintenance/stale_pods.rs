@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 
-use k3sup_rs_cluster::protocol::{ApiError, Maintenance};
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_protocol::{ApiError, Maintenance};
 
 use super::deletion::{Deletion, irreplaceable};
 use super::drain::{Protection, evict_all};

@@ -1,8 +1,8 @@
 //! Finds the workloads that serve a webhook without which their own pods are not admitted. Once the last
 //! ready pod of such a workload is evicted, no pod that the webhook covers is created again.
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::ApiError;
 
 use crate::objects::{Labels, Object, Pod, Service, Unread, Webhook};
 use crate::workloads::name_of;

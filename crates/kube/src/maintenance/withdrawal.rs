@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
 use serde_json::{Value as Json, json};
 
 use crate::cluster_objects::PODS;

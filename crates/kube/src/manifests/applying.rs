@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb, ManifestSet};
+use k3sup_rs_protocol::{ApiError, ApiVerb, ManifestSet};
 use serde_json::Value as Json;
 
 use super::charts::{self, Installation};

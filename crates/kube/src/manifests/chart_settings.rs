@@ -1,6 +1,6 @@
 //! Adapts `HelmChart` objects to the cluster's Helm controller.
 
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::{CHARTS_ORIGIN, Desired, find, text};

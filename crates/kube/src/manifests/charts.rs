@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::releases::history::History;

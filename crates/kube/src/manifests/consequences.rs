@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use k3sup_rs_cluster::protocol::{ApiError, ManifestReport, ObjectChangeKind};
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_protocol::{ApiError, ManifestReport, ObjectChangeKind};
 use serde::Deserialize as _;
 use serde_json::{Value as Json, json};
 

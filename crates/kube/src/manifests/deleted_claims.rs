@@ -1,8 +1,8 @@
 //! Refuses the edits that would end a pod whose claim [is being deleted](crate::workloads::deleted_claims).
 
-use k3sup_rs_cluster::protocol::{ManifestReport, ObjectChange, ObjectChangeKind};
 use k3sup_rs_core::object_ref::ObjectRef;
 use k3sup_rs_core::observed::ReadError;
+use k3sup_rs_protocol::{ManifestReport, ObjectChange, ObjectChangeKind};
 use serde_json::Value as Json;
 
 use super::charts;

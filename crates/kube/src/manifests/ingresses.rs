@@ -1,7 +1,7 @@
 //! Finds an Ingress whose requests would not be served. No rollout shows that.
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::consequences::{Changes, Consequence, Edit};

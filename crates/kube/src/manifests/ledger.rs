@@ -1,6 +1,6 @@
 //! The `ConfigMap` that lists the objects, or the Helm releases, that were applied.
 
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb, EmptySource};
+use k3sup_rs_protocol::{ApiError, ApiVerb, EmptySource};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};

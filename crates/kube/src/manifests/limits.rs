@@ -1,8 +1,8 @@
 //! Finds a limit that is too low for any container, because it lacks its unit or has `m` for `M`. The API
 //! accepts it, and the kubelet may evict a pod for it only after the rollout has succeeded.
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::consequences::{Changes, Consequence, Edit};

@@ -41,10 +41,10 @@ mod unchanged;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use k3sup_rs_cluster::protocol::{ApiError, Manifest, ManifestSet, ObjectChange, ObjectChangeKind};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::secret::MASK;
+use k3sup_rs_protocol::{ApiError, Manifest, ManifestSet, ObjectChange, ObjectChangeKind};
 use serde_json::Value as Json;
 
 pub(crate) use self::applying::apply;

@@ -1,8 +1,8 @@
 //! Predicts whether the pods that an edit of a workload replaces get successors that can start.
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::observed::ReadError;
+use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::consequences::{Changes, Consequence, Edit};

@@ -1,7 +1,7 @@
 //! Reads the objects in a file of YAML documents. Performs no I/O.
 
-use k3sup_rs_cluster::protocol::{ApiBody, Manifest};
 use k3sup_rs_core::yaml::{self, Node, SourceDiagnostic, SourcePosition};
+use k3sup_rs_protocol::{ApiBody, Manifest};
 use serde_json::Value as Json;
 
 use super::in_order;

@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use k3sup_rs_cluster::protocol::{
-    ApiError, ManifestReport, ManifestSet, ObjectChange, ObjectChangeKind,
-};
+use k3sup_rs_protocol::{ApiError, ManifestReport, ManifestSet, ObjectChange, ObjectChangeKind};
 use serde_json::Value as Json;
 
 use super::charts::{self, JobState};

@@ -1,6 +1,6 @@
 //! Predicts what applying a manifest makes of its object, for the plan and for the record of the rollouts.
 
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
+use k3sup_rs_protocol::{ApiError, ApiVerb};
 use serde_json::Value as Json;
 
 use super::unchanged::is_applied;

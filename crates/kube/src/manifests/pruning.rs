@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::protocol::{ApiError, EmptySource, ObjectChange, ObjectChangeKind};
+use k3sup_rs_protocol::{ApiError, EmptySource, ObjectChange, ObjectChangeKind};
 use serde::Deserialize as _;
 use serde_json::{Value as Json, json};
 

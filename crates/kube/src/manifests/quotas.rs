@@ -1,7 +1,7 @@
 //! Finds a workload whose next pod a `ResourceQuota` would reject. Its running pods outlive that.
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::consequences::{Changes, Consequence, Edit};

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_cluster::protocol::{ApiError, ManifestSet};
 use k3sup_rs_core::object_ref::ObjectRef;
+use k3sup_rs_protocol::{ApiError, ManifestSet};
 use serde::Deserialize as _;
 use serde_json::Value as Json;
 

@@ -1,8 +1,8 @@
 //! Finds out why the API server rejects an edit, by trying variants of the object in dry runs. Its errors have no type
 //! that would say so.
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::prediction::{dry_run, dry_run_replacement, validate_alone};
@@ -140,7 +140,7 @@ fn hosts(ingress: &Json) -> impl Iterator<Item = &str> {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{ApiBody, Manifest};
+    use k3sup_rs_protocol::{ApiBody, Manifest};
     use serde_json::json;
 
     use super::*;

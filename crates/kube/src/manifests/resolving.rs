@@ -1,6 +1,6 @@
 //! Completes the manifests and the ledger with what only the cluster knows.
 
-use k3sup_rs_cluster::protocol::{ApiError, ManifestSet};
+use k3sup_rs_protocol::{ApiError, ManifestSet};
 use serde_json::Value as Json;
 
 use super::ledger::{self, Ledger};

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::protocol::{ApiError, HelmRelease};
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_protocol::{ApiError, HelmRelease};
 use serde_json::Value as Json;
 
 use super::ledger::{self, Ledger};

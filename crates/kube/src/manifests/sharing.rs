@@ -1,7 +1,7 @@
 //! Finds a Service that would send a part of its requests to one more workload.
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::consequences::{Changes, Consequence, Edit};

@@ -1,8 +1,8 @@
 //! Finds a `subPath` that names no key of its `ConfigMap` or Secret. The kubelet mounts an empty
 //! directory in the place of the file, so the pod starts, and often passes its probes.
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::consequences::{Changes, Consequence, Edit, keys};

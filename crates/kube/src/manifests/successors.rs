@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
+use k3sup_rs_protocol::health::{WorkloadCause, WorkloadState};
 use serde_json::{Value as Json, json};
 
 use super::pruning::{StaleObject, postpone_deletions};

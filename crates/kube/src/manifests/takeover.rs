@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::{CHARTS_ORIGIN, Desired, items, text};
@@ -163,7 +163,7 @@ impl SharedObjects {
 #[cfg(test)]
 mod tests {
     use futures::future::BoxFuture;
-    use k3sup_rs_cluster::protocol::{ApiBody, ApiRequest};
+    use k3sup_rs_protocol::{ApiBody, ApiRequest};
     use serde_json::json;
 
     use super::*;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb, NodeMetadata};
+use k3sup_rs_protocol::{ApiError, ApiVerb, NodeMetadata};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 

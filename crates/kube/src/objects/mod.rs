@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::NodeState;
 use k3sup_rs_core::object_ref::ObjectRef;
+use k3sup_rs_protocol::health::NodeState;
 use serde::Deserialize;
 
 pub(crate) use self::controllers::{Controller, Event, Job, Lease, LeaseSpec};

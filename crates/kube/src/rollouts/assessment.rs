@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::{NodeState, Rollout, RolloutState, WorkloadCause};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::object_ref::ObjectRef;
 use k3sup_rs_core::observed::ReadError;
+use k3sup_rs_protocol::health::{NodeState, Rollout, RolloutState, WorkloadCause};
 
 use crate::ClusterObjects;
 use crate::objects::{

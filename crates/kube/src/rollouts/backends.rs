@@ -5,8 +5,8 @@ use std::io::{Error, ErrorKind};
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::health::RefusedShare;
 use k3sup_rs_core::object_ref::ObjectRef;
+use k3sup_rs_protocol::health::RefusedShare;
 use tokio::net::TcpStream;
 
 use crate::objects::{NetworkPolicy, Pod, Service, ServicePort};

@@ -1,7 +1,7 @@
 //! Judges a Service without a selector by its `EndpointSlices`. It may have none, or none that the server can reach, on purpose.
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_protocol::ApiError;
 
 use crate::objects::{EndpointSlice, Service};
 use crate::{Client, escape};

@@ -14,9 +14,9 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::health::{Applications, Rollout, RolloutState};
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::object_ref::ObjectRef;
+use k3sup_rs_protocol::ApiError;
+use k3sup_rs_protocol::health::{Applications, Rollout, RolloutState};
 use serde_json::Value as Json;
 
 use self::assessment::Situation;

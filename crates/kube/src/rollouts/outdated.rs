@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_cluster::health::DeletedClaim;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::object_ref::ObjectRef;
 use k3sup_rs_core::observed::ReadError;
+use k3sup_rs_protocol::health::DeletedClaim;
 
 use crate::ClusterObjects;
-
 use crate::objects::{Controller, Pod};
 use crate::workloads::{deleted_claims, name_of};
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::health::{Rollout, RolloutState};
 use k3sup_rs_core::object_ref::ObjectRef;
+use k3sup_rs_protocol::health::{Rollout, RolloutState};
 
 use super::assessment::Situation;
 use crate::objects::{Controller, Service, has_labels};

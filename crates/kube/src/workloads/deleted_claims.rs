@@ -3,7 +3,7 @@
 //! Such an application works, so nothing shows that the end of its pod would also take its volume. Everything that
 //! replaces pods asks here first.
 
-use k3sup_rs_cluster::health::DeletedClaim;
+use k3sup_rs_protocol::health::DeletedClaim;
 
 use crate::objects::{Claim, Pod};
 

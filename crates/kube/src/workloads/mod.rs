@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::{NodeState, WorkloadCause, WorkloadState};
 use k3sup_rs_core::object_ref::ObjectRef;
 use k3sup_rs_core::observed::ReadError;
+use k3sup_rs_protocol::health::{NodeState, WorkloadCause, WorkloadState};
 pub use readmission::part_of;
 
 use crate::ClusterObjects;

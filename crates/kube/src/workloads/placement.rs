@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::health::DeletedClaim;
-use k3sup_rs_cluster::protocol::{ApiError, NodeEffect, NodeMetadata};
+use k3sup_rs_protocol::health::DeletedClaim;
+use k3sup_rs_protocol::{ApiError, NodeEffect, NodeMetadata};
 use serde::Deserialize as _;
 use serde_json::Value as Json;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::WorkloadCause::{Application, Cluster, Starting};
-use k3sup_rs_cluster::health::{NodeState, WorkloadCause};
+use k3sup_rs_protocol::health::NodeState;
+use k3sup_rs_protocol::health::WorkloadCause::{self, Application, Cluster, Starting};
 
 use crate::objects::{Event, Pod, age};
 

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use k3sup_rs_cluster::protocol::{ApiError, KubeletRestart, PodRejection};
 use k3sup_rs_core::observed::Observed;
+use k3sup_rs_protocol::{ApiError, KubeletRestart, PodRejection};
 use serde::Deserialize;
 use serde_json::Value as Json;
 

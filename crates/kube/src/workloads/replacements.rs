@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::{join_all, try_join_all};
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
+use k3sup_rs_protocol::{ApiError, ApiVerb};
 use serde_json::{Value as Json, json};
 
 use super::name_of;
@@ -116,7 +116,7 @@ async fn forced_pull_fault(
 #[cfg(test)]
 mod tests {
     use futures::future::BoxFuture;
-    use k3sup_rs_cluster::protocol::{ApiBody, ApiRequest};
+    use k3sup_rs_protocol::{ApiBody, ApiRequest};
 
     use super::*;
     use crate::Transport;

@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
-use k3sup_rs_cluster::health::{NodeState, StalePod};
+use k3sup_rs_protocol::health::{NodeState, StalePod};
 
 use super::name_of;
 use crate::objects::{Pod, age};

@@ -1,6 +1,6 @@
 //! Finds the claims that never get their volume, because it is bound to another claim.
 
-use k3sup_rs_cluster::health::TakenVolume;
+use k3sup_rs_protocol::health::TakenVolume;
 
 use super::name_of;
 use crate::objects::{Claim, Metadata, PersistentVolume, Pod};

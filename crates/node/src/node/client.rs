@@ -8,9 +8,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::view::{ClusterView, DiskView};
 use k3sup_rs_core::pki::{KeyPairPem, PkiError, TlsDirectory, files, tls};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::view::{ClusterView, DiskView};
 
 use super::http::{Connector, HttpError, SupervisorResponse};
 use super::identity::DataDir;

@@ -6,8 +6,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_cluster::view::{Datastore, DiskView};
 use k3sup_rs_core::pki::{TlsDirectory, files, token};
+use k3sup_rs_protocol::view::{Datastore, DiskView};
 use k3sup_rs_store::store::types::{ClusterId, MemberId};
 use serde::{Deserialize, Serialize};
 

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use k3sup_rs_cluster::view::NodeView;
 use k3sup_rs_core::pki::TokenError;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::view::NodeView;
 use k3sup_rs_store::raft::api::{Consensus, ConsensusError};
 use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::{Command, Reply, StoreError};

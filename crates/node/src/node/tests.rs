@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, SUPERVISOR_PORT};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::view::ClusterView;
 use k3sup_rs_store::raft::api::ConsensusError;
 use k3sup_rs_store::store::types::{Command, KeyRange, Put, RangeQuery};
 use tokio::task::JoinHandle;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
-use k3sup_rs_cluster::view::{ClusterView, MemberView};
 use k3sup_rs_core::pki::token::ca_hash;
+use k3sup_rs_protocol::snapshots::ServerSnapshotStatus;
+use k3sup_rs_protocol::view::{ClusterView, MemberView};
 use k3sup_rs_store::raft::api::RaftStatus;
 use k3sup_rs_store::rpc::disk::Disk;
 use k3sup_rs_store::store::types::{AlarmKind, MemberRecord};

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
 use k3sup_rs_core::pki::KeyPairPem;
 use k3sup_rs_core::pki::tree::Authorities;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::snapshots::ServerSnapshotStatus;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::identity::{hex_number, hex_numbers};

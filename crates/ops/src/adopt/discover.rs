@@ -7,14 +7,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::k3s::installed::K3sInstallation;
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role, external_installation};
-use k3sup_rs_cluster::protocol::{Facts, Read};
 use k3sup_rs_cluster::safety::node_of;
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_k3s::adopted::AdoptedNode;
+use k3sup_rs_protocol::k3s::installed::K3sInstallation;
+use k3sup_rs_protocol::layout::{Distribution, Layout, Role, external_installation};
+use k3sup_rs_protocol::view::ClusterView;
+use k3sup_rs_protocol::{Facts, Read};
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions};
 use serde_json::{Map, Value as Json, json};
 
@@ -169,7 +169,7 @@ async fn query_cluster(
 /// Returns all nodes of the cluster, plus the servers that are etcd members but not Kubernetes
 /// nodes.
 fn nodes_of(view: &ClusterView) -> Vec<AdoptedNode> {
-    let node = |node: &k3sup_rs_cluster::view::NodeView| AdoptedNode {
+    let node = |node: &k3sup_rs_protocol::view::NodeView| AdoptedNode {
         name: node.name.clone(),
         is_server: node.roles.iter().any(|role| role != "worker"),
         version: node.version.clone(),

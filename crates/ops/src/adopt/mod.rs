@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 
 pub use discover::RunningCluster;
 use discover::discover;
-use k3sup_rs_ansible::inventory::{Inventory, InventoryDocument, InventorySources};
-use k3sup_rs_ansible::template::with_templates_disabled;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::secret::{Secret, is_secret_name};
 use k3sup_rs_core::yaml;
+use k3sup_rs_inventory::{Inventory, InventoryDocument, InventorySources};
 use k3sup_rs_k3s::adopted;
 use k3sup_rs_k3s::adopted::{AdoptedInventory, AdoptedNode};
 use k3sup_rs_runner::reach::LoginOptions;
+use k3sup_rs_template::with_templates_disabled;
 use serde_json::{Map, Value as Json};
 
 use crate::failures::bad_input;
@@ -209,8 +209,7 @@ mod tests {
             .unwrap();
         let inventory = parse_inventory("adopted.yaml", &text).unwrap();
         let vars = &inventory.host("s1").unwrap().vars;
-        let found =
-            k3sup_rs_ansible::template::Engine::new().evaluate(&"{{ node_labels }}".into(), vars);
+        let found = k3sup_rs_template::Engine::new().evaluate(&"{{ node_labels }}".into(), vars);
         assert_eq!(found.unwrap().value, labels);
     }
 

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use k3sup_rs_cluster::protocol::{HostError, HostErrorKind};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_protocol::{HostError, HostErrorKind};
 use k3sup_rs_ssh::RemoteError;
 
 /// A failed request to a host.

@@ -1,6 +1,6 @@
 //! Requests for logs.
 
-use k3sup_rs_cluster::protocol::{LogPage, LogQuery, Read, ReadResult};
+use k3sup_rs_protocol::{LogPage, LogQuery, Read, ReadResult};
 
 use super::{ClientResult, HostClient};
 

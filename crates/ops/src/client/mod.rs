@@ -24,8 +24,8 @@ mod tests;
 
 pub(crate) use error::{ClientError, ErrorCause};
 use futures::future::BoxFuture;
-use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, FileContent, HostError, Read, ReadResult};
+use k3sup_rs_inventory::Host;
+use k3sup_rs_protocol::{Change, ChangeResult, FileContent, HostError, Read, ReadResult};
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::{RemoteError, Session};
 pub(crate) use new_snapshot::NewSnapshot;

@@ -1,7 +1,7 @@
 //! Parses a server's reply to the request to save a snapshot.
 
-use k3sup_rs_cluster::protocol::ChangeResult;
 use k3sup_rs_cluster::snapshots::SnapshotName;
+use k3sup_rs_protocol::ChangeResult;
 
 use super::ErrorCause;
 

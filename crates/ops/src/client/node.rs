@@ -7,17 +7,17 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use k3sup_rs_cluster::addresses::address_of_url;
 use k3sup_rs_cluster::fence::{FENCE_PATH, LAST_RESTORE_PATH};
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_cluster::restore::LogEnd;
+use k3sup_rs_core::observed::Observed;
+use k3sup_rs_node::node::identity;
+use k3sup_rs_protocol::layout::K3sNode;
+use k3sup_rs_protocol::snapshots::{ServerSnapshotStatus, SnapshotView};
+use k3sup_rs_protocol::view::{CertificateView, ClusterView, DiskView};
+use k3sup_rs_protocol::{
     ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ApiRequest, ApiVerb, Change, ChangeResult,
     HostError, HostErrorKind, KubernetesApi, MeasureRequest, MeasureResult, Read, ReadResult,
     StoreEndpoint, StorePage, StoreStatus, StoredSecrets,
 };
-use k3sup_rs_cluster::restore::LogEnd;
-use k3sup_rs_cluster::snapshots::{ServerSnapshotStatus, SnapshotView};
-use k3sup_rs_cluster::view::{CertificateView, ClusterView, DiskView};
-use k3sup_rs_core::observed::Observed;
-use k3sup_rs_node::node::identity;
 use k3sup_rs_safeguards::NodeLocation;
 
 use super::system::file_read;

@@ -1,7 +1,7 @@
 //! Requests about any host: its facts, files, commands, services and lock.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::{
     Change, ChangeResult, CommandSpec, Facts, MeasureRequest, MeasureResult, Output, PathFacts,
     Read, ReadResult, Vitals,
 };

@@ -1,6 +1,6 @@
 //! Runs a task of this program on a host, as a process of its own with JSON as its input and output.
 
-use k3sup_rs_cluster::protocol::{CommandSpec, HostError, Output, Read, ReadResult};
+use k3sup_rs_protocol::{CommandSpec, HostError, Output, Read, ReadResult};
 use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
 

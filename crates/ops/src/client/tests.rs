@@ -1,5 +1,5 @@
-use k3sup_rs_cluster::protocol::{CommandSpec, Facts, HostErrorKind, Output};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_protocol::{CommandSpec, Facts, HostErrorKind, Output};
 
 use super::*;
 

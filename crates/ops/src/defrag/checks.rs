@@ -1,9 +1,9 @@
 //! The preconditions of `defrag`, and its advice when they fail. Performs no I/O.
 
-use k3sup_rs_cluster::protocol::{HostErrorKind, StoreStatus};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::{HostErrorKind, StoreStatus};
 
 use crate::client::{ClientError, ErrorCause};
 use crate::distribution::Descriptor;
@@ -126,8 +126,8 @@ fn with_advice(failure: Failure, distribution: &Descriptor) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::layout::Distribution;
-    use k3sup_rs_cluster::protocol::HostError;
+    use k3sup_rs_protocol::HostError;
+    use k3sup_rs_protocol::layout::Distribution;
 
     use super::*;
 

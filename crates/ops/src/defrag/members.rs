@@ -1,10 +1,10 @@
 //! The store's members, each accessed through the executor on its host.
 
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::protocol::{Change, StoreEndpoint, StoreMaintenance, StoreStatus};
-use k3sup_rs_cluster::view::Datastore;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::view::Datastore;
+use k3sup_rs_protocol::{Change, StoreEndpoint, StoreMaintenance, StoreStatus};
 use k3sup_rs_runner::reach::InventoryConnector;
 use serde::Serialize;
 

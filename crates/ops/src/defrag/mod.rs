@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use checks::step_failure;
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::StoreMaintenance;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::StoreMaintenance;
 use k3sup_rs_runner::reach::InventoryConnector;
 use members::Member;
 pub use members::MemberReport;

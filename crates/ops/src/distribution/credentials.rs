@@ -1,9 +1,9 @@
 //! Client credentials, and the rotation of certificates and tokens.
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::Inventory;
 
 use crate::Context;
 use crate::certificate::{CaRotation, RotateCaRequest, RotationScope};

@@ -1,6 +1,6 @@
 //! Plain facts about a distribution.
 
-use k3sup_rs_cluster::snapshots::SnapshotFormat;
+use k3sup_rs_protocol::snapshots::SnapshotFormat;
 
 /// The names, limits and capabilities of a distribution.
 #[derive(Debug)]

@@ -1,8 +1,8 @@
 //! The encryption of Secrets at rest.
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::Context;

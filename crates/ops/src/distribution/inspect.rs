@@ -1,9 +1,9 @@
 //! Access to the store, the log and the snapshot status of servers.
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::{MeasureRequest, StoreEndpoint};
-use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::view::ClusterView;
+use k3sup_rs_protocol::{MeasureRequest, StoreEndpoint};
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::Context;

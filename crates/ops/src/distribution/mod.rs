@@ -18,7 +18,7 @@ pub(crate) mod upgrade;
 pub(crate) mod verify;
 
 pub use descriptor::Descriptor;
-use k3sup_rs_cluster::layout::Distribution as DistributionKind;
+use k3sup_rs_protocol::layout::Distribution as DistributionKind;
 
 /// Everything that operations need from a distribution.
 pub(crate) trait Distribution:

@@ -5,13 +5,13 @@
 //! backups.
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::template::Vars;
 use k3sup_rs_cluster::fence::Fence;
-use k3sup_rs_cluster::protocol::{Change, Read};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
-use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_protocol::snapshots::SnapshotView;
+use k3sup_rs_protocol::{Change, Read};
 use k3sup_rs_safeguards::NodeLocation;
+use k3sup_rs_template::Vars;
 
 use crate::playbook_run::PlaybookOutcome;
 use crate::restore::execution::Execution;

@@ -1,6 +1,6 @@
 //! The snapshot operations that differ between distributions.
 
-use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_protocol::Change;
 use k3sup_rs_safeguards::NodeLocation;
 
 use crate::snapshot::SettingError;

@@ -1,7 +1,7 @@
 //! The templates of the files on a host.
 
-use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_inventory::Host;
+use k3sup_rs_protocol::layout::Role;
 
 use crate::render::HostFile;
 

@@ -1,10 +1,10 @@
 //! Version selection and version skew.
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::rolling::skew::SkewDatastore;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::layout::Layout;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::Context;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::ApiError;
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::ApiError;
+use k3sup_rs_protocol::view::ClusterView;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::verify::{DrillState, Endpoints, MemberHashes};

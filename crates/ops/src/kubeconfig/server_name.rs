@@ -4,9 +4,8 @@
 //! K3s certifies only the configured names and the addresses of its nodes
 //! (`pkg/cluster/address_controller.go`). Adding a name would restart every server.
 
-use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_cluster::protocol::Facts;
-use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_inventory::{Host, NodeSettings};
+use k3sup_rs_protocol::Facts;
 use serde_json::Value as Json;
 
 /// A name that the certificate of every K3s server has (`pkg/cluster/https.go`).

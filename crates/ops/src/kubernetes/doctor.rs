@@ -1,19 +1,18 @@
 //! The part of `doctor` that asks what applications would lose with each node.
 
 use futures::channel::oneshot;
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::checks::workloads;
 use k3sup_rs_cluster::checks::workloads::check_applications;
-use k3sup_rs_cluster::protocol::{ConditionRequest, ConditionState};
 use k3sup_rs_core::problem::{Check, Problem};
-use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_inventory::{Inventory, NodeSettings};
 use k3sup_rs_kube::conditions::check_conditions;
 use k3sup_rs_kube::maintenance::lasting_budgets;
 use k3sup_rs_kube::outages::survey_with_data;
 use k3sup_rs_kube::{Client, network_test};
+use k3sup_rs_protocol::{ConditionRequest, ConditionState};
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_safeguards::envelope::ConditionSettings;
+use k3sup_rs_template::Engine;
 
 use crate::kubeconfig;
 

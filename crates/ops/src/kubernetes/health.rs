@@ -1,8 +1,8 @@
 //! Observes a cluster's health, from the store up to the pods.
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::health::{ClusterHealth, HealthScope};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_runner::event::{Event, EventSink};
 use k3sup_rs_runner::reach::InventoryConnector;
 

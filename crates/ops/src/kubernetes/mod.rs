@@ -8,17 +8,14 @@ pub(crate) mod removed_apis;
 
 use futures::future::BoxFuture;
 pub use health::health;
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::protocol::{
-    ApiAction, ApiBody, ApiError, ApiRequest, ApiVerb, Change, KubernetesApi,
-};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
-use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_inventory::{Host, Inventory, NodeSettings};
 use k3sup_rs_kube::{Client, Transport};
+use k3sup_rs_protocol::{ApiAction, ApiBody, ApiError, ApiRequest, ApiVerb, Change, KubernetesApi};
 use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_template::Engine;
 use tokio::sync::Mutex;
 
 use crate::client::HostClient;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_kube::Client;
 use k3sup_rs_kube::removed_apis::in_use;
 use k3sup_rs_runner::reach::InventoryConnector;

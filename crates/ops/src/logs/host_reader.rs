@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
-use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{LogLine, LogPage, LogQuery};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::Host;
+use k3sup_rs_protocol::layout::{Layout, Role};
+use k3sup_rs_protocol::{LogLine, LogPage, LogQuery};
 use k3sup_rs_ssh::RemoteError;
 
 use super::{LogsJob, selection};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use k3sup_rs_cluster::protocol::LogLine;
+use k3sup_rs_protocol::LogLine;
 
 use super::LogEntry;
 
@@ -37,7 +37,7 @@ fn entry(host: &str, line: LogLine) -> LogEntry {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{LogQuery, LogSource, LogWriter};
+    use k3sup_rs_protocol::{LogQuery, LogSource, LogWriter};
 
     use super::*;
 

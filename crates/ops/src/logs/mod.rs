@@ -111,7 +111,7 @@ pub async fn logs(
 struct LogsJob<'a> {
     context: &'a Context,
     request: &'a LogsRequest,
-    inventory: &'a k3sup_rs_ansible::inventory::Inventory,
+    inventory: &'a k3sup_rs_inventory::Inventory,
     connector: k3sup_rs_runner::reach::InventoryConnector,
     secrets: KnownSecrets<'a>,
 }

@@ -2,12 +2,12 @@
 
 use std::cmp::Reverse;
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::logs::mask_credentials;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::{MASK, Secret, is_secret_name};
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::layout::Layout;
+use k3sup_rs_template::Var;
 use parking_lot::Mutex;
 use serde_json::Value as Json;
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::logs::{SHARED_CODE, containerd_log, node_writer};
-use k3sup_rs_cluster::protocol::{Facts, LogQuery, LogSource, LogWriter};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::layout::{Layout, Role};
+use k3sup_rs_protocol::log_components::{SHARED_CODE, containerd_log, node_writer};
+use k3sup_rs_protocol::{Facts, LogQuery, LogSource, LogWriter};
 
 use super::LogsRequest;
 use crate::Context;

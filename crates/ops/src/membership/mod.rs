@@ -4,21 +4,22 @@ mod node_metadata;
 mod remove;
 mod replace;
 
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::health::{Aspect, HealthScope};
+use k3sup_rs_cluster::health::HealthScope;
 use k3sup_rs_cluster::members;
 use k3sup_rs_cluster::members::RemovalImpact;
-use k3sup_rs_cluster::protocol::Maintenance;
 use k3sup_rs_cluster::rolling::gates;
 use k3sup_rs_cluster::safety::{SafetyRule, describe, node_of};
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::Maintenance;
+use k3sup_rs_protocol::health::Aspect;
+use k3sup_rs_protocol::view::ClusterView;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_safeguards::drain_options;
+use k3sup_rs_template::Engine;
 pub use remove::{RemoveOutcome, remove};
 pub use replace::{ReplaceOutcome, ReplaceRequest, Replacement, replace};
 
@@ -241,7 +242,7 @@ pub(crate) fn cluster_node_name(
             // A node that is named after its machine often has the first label of the DNS name.
             let has_label = |host: &Host, node: &str| host.name.split('.').next() == Some(node);
             let is_only_its_label = |node: &str| {
-                k3sup_rs_ansible::inventory::is_named_by_hostname(&host.name, &host.vars)
+                k3sup_rs_inventory::is_named_by_hostname(&host.name, &host.vars)
                     && has_label(host, node)
                     && inventory.hosts.iter().filter(|it| has_label(it, node)).count() == 1
             };
@@ -388,7 +389,7 @@ fn report_pending_changes(context: &Context, changed: bool) -> Result<(), Failur
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::view::MemberView;
+    use k3sup_rs_protocol::view::MemberView;
 
     use super::*;
     use crate::testing::inventory_of;

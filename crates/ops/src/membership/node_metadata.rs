@@ -1,11 +1,11 @@
 //! Saves the labels, annotations and taints that the user has set on a node, before it is replaced.
 
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::{Host, Inventory};
 use k3sup_rs_kube::Client;
 use k3sup_rs_kube::node_metadata::{Successor, forget_successor, save_node_metadata};
 use k3sup_rs_safeguards::address::NodeLocation;
+use k3sup_rs_template::Engine;
 
 use super::LeavingNode;
 use crate::server::ServerSession;

@@ -1,10 +1,10 @@
 //! Removes nodes from the cluster permanently.
 
-use k3sup_rs_ansible::inventory::{HostMention, Inventory};
 use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::{HostMention, Inventory};
 use k3sup_rs_kube::maintenance::pinned_workloads;
 use k3sup_rs_kube::retry;
 

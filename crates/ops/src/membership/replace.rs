@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::{HostMention, Inventory};
 use k3sup_rs_cluster::members::should_add_before_removing;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::{HostMention, Inventory};
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::{

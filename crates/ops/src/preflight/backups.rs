@@ -1,8 +1,8 @@
 //! The part of `doctor` that asks what would outlast the loss of all machines.
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Check, Problem, Severity};
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::total_loss::{Prediction, Volumes};

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::checks::ClusterFacts;
 use k3sup_rs_cluster::checks::boot::{COMMAND_LINES, with_memory_control_group};
-use k3sup_rs_cluster::protocol::{CommandSpec, FileContent};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::{CommandSpec, FileContent};
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_runner::waiter::Waiter;
 use k3sup_rs_ssh::RemoteError;

@@ -12,7 +12,6 @@ pub use backups::TOTAL_LOSS;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::OptionFuture;
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::checks::{
     ClusterFacts, Finding, HostObservation, acknowledge, acknowledgement_problem, refuse_start,
 };
@@ -20,6 +19,7 @@ use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::{Check, Problem, Severity, Subject};
 use k3sup_rs_core::yaml::report;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_runner::event::{Event, EventSink};
 use k3sup_rs_runner::history::RunStatus;
 use k3sup_rs_runner::reach::{InventoryConnector, fleet};
@@ -263,7 +263,7 @@ impl EventSink for WarningSink<'_> {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::view::DiskView;
+    use k3sup_rs_protocol::view::DiskView;
 
     use super::*;
 

@@ -1,12 +1,12 @@
 //! Predicts what `restore latest` would bring back after the loss of every machine.
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::{Check, Problem};
 use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::snapshots::SnapshotView;
+use k3sup_rs_template::Engine;
 use k3sup_rs_volumes::{BackupChoice, Volume};
 
 use crate::journal::now_unix_s;

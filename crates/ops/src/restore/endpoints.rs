@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_kube::Client;
 use k3sup_rs_kube::former_addresses::PodAddresses;
 

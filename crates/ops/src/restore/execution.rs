@@ -4,15 +4,15 @@
 //! The intent identifies the restore, its servers, and the server that is restored `first`. A fence
 //! is a marker file on a server that, while closed, keeps its node from starting with old data.
 
-use k3sup_rs_ansible::inventory::has_extra;
 use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, FenceStage, LAST_RESTORE_PATH};
-use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::restore;
 use k3sup_rs_cluster::restore::{OLD_CLUSTER_PATH, RestoreIntent, RestoreServerState, RestoreStep};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::has_extra;
+use k3sup_rs_protocol::Change;
 use k3sup_rs_runner::reach::fleet;
 use k3sup_rs_runner::{RunSummary, inspect};
 

@@ -6,16 +6,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::fence::FenceOperation;
 use k3sup_rs_cluster::restore::RestoreIntent;
-use k3sup_rs_cluster::view::NodeView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_inventory::Host;
 use k3sup_rs_kube::Client;
 use k3sup_rs_kube::maintenance::{Cordons, abandon_maintenance};
+use k3sup_rs_protocol::view::NodeView;
 use k3sup_rs_runner::waiter::Waiter;
+use k3sup_rs_template::Engine;
 
 use super::job::RestoreJob;
 use super::server::RestoreServer;

@@ -1,10 +1,10 @@
 //! The harm that a restore of K3s does besides reverting data.
 
-use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::risk::Risk;
 use k3sup_rs_node::node::snapshots::api::rfc3339;
+use k3sup_rs_protocol::layout::Distribution;
 use serde_json::Value as Json;
 
 use super::check::UNTOUCHED;

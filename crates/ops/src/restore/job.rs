@@ -4,7 +4,6 @@
 //! is a marker file on a server that, while closed, keeps its node from starting with old data. It
 //! also records the restore, so that a later run can resume it.
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::fence::{Fence, FenceOperation, FenceStage, backup_dir_name, restore_stamp};
 use k3sup_rs_cluster::k3s::token::short_hash;
 use k3sup_rs_cluster::restore;
@@ -13,6 +12,7 @@ use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_runner::OperationLock;
 
 use super::check::UNTOUCHED;

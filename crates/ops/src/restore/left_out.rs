@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_inventory::Host;
 use k3sup_rs_kube::Client;
 use k3sup_rs_kube::maintenance::vacate_lost_nodes;
 use k3sup_rs_runner::waiter::Waiter;
+use k3sup_rs_template::Engine;
 
 use super::job::RestoreJob;
 

@@ -1,11 +1,11 @@
 //! Gives the nodes on empty hosts the names that they have in the snapshot, because their volumes
 //! and pods select those names.
 
-use k3sup_rs_ansible::inventory::{Inventory, has_two_names};
-use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_cluster::protocol::FileContent;
 use k3sup_rs_cluster::restore::RestoreIntent;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::{Inventory, has_two_names};
+use k3sup_rs_protocol::FileContent;
+use k3sup_rs_protocol::layout::Distribution;
 use serde::Deserialize;
 use serde_json::json;
 

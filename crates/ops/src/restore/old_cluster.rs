@@ -1,11 +1,11 @@
 //! Records the cluster that a restore replaces, and refuses a rollback that cannot return to it.
 
-use k3sup_rs_cluster::protocol::FileContent;
 use k3sup_rs_cluster::restore::{OLD_CLUSTER_PATH, OldCluster, RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::split_brain::best_view;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::FileContent;
 
 use super::check::UNTOUCHED;
 use super::job::RestoreJob;

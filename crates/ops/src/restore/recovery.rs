@@ -1,12 +1,12 @@
 //! Decides whether a cluster needs a recovery, and from which server.
 
 use k3sup_rs_cluster::fence::{Fence, FenceOperation, restore_stamp};
-use k3sup_rs_cluster::protocol::HostErrorKind;
 use k3sup_rs_cluster::restore::{LogEnd, RestoreServerState};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::quorum::quorum;
+use k3sup_rs_protocol::HostErrorKind;
 
 use super::check::UNTOUCHED;
 use super::job::RestoreJob;
@@ -159,7 +159,7 @@ impl ServerLogs {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::view::DiskView;
+    use k3sup_rs_protocol::view::DiskView;
 
     use super::*;
 

@@ -1,11 +1,11 @@
 //! The release that runs after a restore, and the restore that undoes an upgrade.
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ansible::template::{Var, with_templates_disabled};
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_template::{Var, with_templates_disabled};
 use serde_json::{Map, Value as Json};
 
 use super::check::UNTOUCHED;

@@ -4,15 +4,15 @@
 //! finished restore leaves a copy of it as a record, which is read into `restored`.
 
 use bytes::Bytes;
-use k3sup_rs_ansible::inventory::Host;
 use k3sup_rs_cluster::fence::{Fence, backup_dir_name, restore_stamp};
-use k3sup_rs_cluster::k3s::installed::K3sInstallation;
-use k3sup_rs_cluster::protocol::{Change, Facts, FileContent, HostErrorKind, ServiceAction};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
-use k3sup_rs_cluster::view::{ClusterView, DiskView};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::pki::Token;
+use k3sup_rs_inventory::Host;
+use k3sup_rs_protocol::k3s::installed::K3sInstallation;
+use k3sup_rs_protocol::view::{ClusterView, DiskView};
+use k3sup_rs_protocol::{Change, Facts, FileContent, HostErrorKind, ServiceAction};
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_safeguards::NodeLocation;
 

@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_cluster::protocol::FileContent;
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::Host;
+use k3sup_rs_protocol::FileContent;
+use k3sup_rs_protocol::view::ClusterView;
 
 use super::check::UNTOUCHED;
 use super::job::RestoreJob;

@@ -4,10 +4,11 @@
 use std::path::Path;
 
 use futures::future::OptionFuture;
-use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety_snapshot};
+use k3sup_rs_cluster::snapshots::is_safety_snapshot;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_node::node::snapshots::s3::Bucket;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 
 use super::RestoreRequest;
 use super::check::UNTOUCHED;

@@ -4,15 +4,15 @@
 //! starts the cluster with the earlier token, and then rotates it to the current one. No token is
 //! ever deleted from the control node.
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::fence::{Fence, FenceOperation};
 use k3sup_rs_cluster::k3s::token::short_hash;
-use k3sup_rs_cluster::protocol::{FileContent, SecretText};
 use k3sup_rs_cluster::restore::RestoreIntent;
-use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::snapshots::SnapshotView;
+use k3sup_rs_protocol::{FileContent, SecretText};
 
 use super::job::RestoreJob;
 use super::servers::RestoreServers;

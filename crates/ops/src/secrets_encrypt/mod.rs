@@ -2,8 +2,8 @@
 
 pub(crate) mod stored;
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_safeguards::SurveyPurpose;
 use serde::{Deserialize, Serialize};
 

@@ -1,11 +1,10 @@
 //! The Secrets as the datastore holds them. A server's configuration says only how it writes new ones.
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::checks::{check_secrets, plain_secrets};
-use k3sup_rs_cluster::protocol::{ApiAction, StoredSecrets};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
-use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_inventory::{Inventory, NodeSettings};
+use k3sup_rs_protocol::{ApiAction, StoredSecrets};
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::operation::Operation;

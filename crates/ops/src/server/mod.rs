@@ -3,11 +3,11 @@
 mod session;
 mod wait;
 
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_cluster::protocol::Facts;
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::Facts;
+use k3sup_rs_protocol::layout::Layout;
+use k3sup_rs_protocol::view::ClusterView;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_safeguards::address::NodeLocation;
 use k3sup_rs_ssh::Session;

@@ -1,12 +1,12 @@
 //! An open session on one server, for commands that talk to its node without a playbook.
 
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::Facts;
-use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::Facts;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::view::ClusterView;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_safeguards::address::NodeLocation;
+use k3sup_rs_template::Engine;
 
 use crate::client::{ClientResult, HostClient};
 

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::{Host, Inventory};
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_runner::waiter::Waiter;
 use k3sup_rs_safeguards::{Requirement, require_nodes};

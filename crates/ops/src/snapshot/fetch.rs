@@ -5,16 +5,16 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_node::node::snapshots::bundle;
 use k3sup_rs_node::node::snapshots::bundle::{BundleCryptoKey, BundleManifest};
 use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
 use k3sup_rs_node::node::wire::WireSecret;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 
 use super::error::SnapshotError;
 use super::selection::{describe_request, newest, select};

@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
-use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name};
+use k3sup_rs_cluster::snapshots::check_file_name;
 use k3sup_rs_core::error::{Failure, chain};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
 use k3sup_rs_node::node::snapshots::s3::Bucket;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 
 use super::stores::{S3, SnapshotStores, StoredSnapshot};
 use super::token::bundle_opens;

@@ -1,7 +1,7 @@
 //! Tells a cluster's snapshots from those of others in the same S3 folder, such as a restore drill.
 
-use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotView};
-use k3sup_rs_cluster::view::DiskView;
+use k3sup_rs_protocol::snapshots::{SnapshotFormat, SnapshotView};
+use k3sup_rs_protocol::view::DiskView;
 
 use crate::restore::server::UNKNOWN_CLUSTER;
 

@@ -1,10 +1,11 @@
 //! Lists and verifies the snapshots on all servers and in S3. A snapshot's `place` is the name of
 //! the server that has it, or `s3`.
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name};
+use k3sup_rs_cluster::snapshots::check_file_name;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_node::node::snapshots::inspect::inspect;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 
 use super::KeySource;
 use super::error::SnapshotError;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use k3sup_rs_backup::{Contents, Keyring, Pair, bootstrap};
-use k3sup_rs_cluster::protocol::StoreEndpoint;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_protocol::StoreEndpoint;
 
 use super::reader::SnapshotReader;
 use crate::client::ClientResult;

@@ -2,14 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::{Change, FileContent};
-use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotName, SnapshotView, check_file_name};
+use k3sup_rs_cluster::snapshots::{SnapshotName, check_file_name};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_node::node::snapshots::bundle::BundleManifest;
 use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
+use k3sup_rs_protocol::snapshots::{SnapshotFormat, SnapshotView};
+use k3sup_rs_protocol::{Change, FileContent};
 
 use super::stores::{SnapshotServer, SnapshotStores, create_parent_directory};
 use super::token::{WRONG_BUNDLED_TOKEN, bundle_opens};

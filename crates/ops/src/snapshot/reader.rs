@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_backup::{Contents, Pair};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_node::node::database::HashCheck;
 use k3sup_rs_node::node::snapshots::api::rfc3339;
 use k3sup_rs_node::node::snapshots::load::load;

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::Change;
-use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView, expired_snapshots};
+use k3sup_rs_cluster::snapshots::{SnapshotName, expired_snapshots};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::risk::Risk;
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::Change;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 
 use super::error::SnapshotError;
 use super::lineage::Lineage;

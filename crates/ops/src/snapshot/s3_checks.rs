@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_node::node::config::S3Config;
+use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::Progress;
 use serde_json::json;

@@ -1,9 +1,9 @@
 //! Finds the folder in S3 of a K3s cluster whose inventory names none.
 
-use k3sup_rs_cluster::k3s::installed::ClusterChoices;
-use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_node::node::snapshots::s3::{Bucket, S3Error};
+use k3sup_rs_protocol::Facts;
+use k3sup_rs_protocol::k3s::installed::ClusterChoices;
 use serde::{Deserialize, Serialize};
 
 use super::SnapshotSettings;

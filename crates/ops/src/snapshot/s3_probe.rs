@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::chain;
 use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_node::node::snapshots::s3::{Bucket, S3Error};
+use k3sup_rs_protocol::snapshots::SnapshotView;
 use k3sup_rs_volumes::Server;
 use serde::{Deserialize, Serialize};
 

@@ -1,9 +1,10 @@
 //! Saves the state of a cluster before a change that cannot be undone.
 
 use futures::future::LocalBoxFuture;
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::snapshots::{CHANGE_SAFETY_BASE, CHANGE_SAFETY_RETENTION, SnapshotView};
+use k3sup_rs_cluster::snapshots::{CHANGE_SAFETY_BASE, CHANGE_SAFETY_RETENTION};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 use k3sup_rs_safeguards::envelope::{Envelope, SafetySnapshot};
 
 use super::remove::{expired, remove_one};

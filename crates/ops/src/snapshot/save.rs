@@ -1,8 +1,9 @@
 //! Saves and verifies snapshots on servers.
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::snapshots::{SnapshotView, check_base};
+use k3sup_rs_cluster::snapshots::check_base;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 
 use super::error::SnapshotError;
 use super::stores::{SnapshotServer, SnapshotStores};

@@ -1,9 +1,10 @@
 //! Selects the snapshot that a name, or `latest`, stands for.
 
-use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety_snapshot};
+use k3sup_rs_cluster::snapshots::is_safety_snapshot;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 
 /// One copy of a snapshot.
 pub(crate) trait Candidate {

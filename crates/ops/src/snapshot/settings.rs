@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_cluster::snapshots::check_base;
 use k3sup_rs_cluster::snapshots::schedule::{check_cron_job_schedule, parse_duration};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_node::node::wire::WireSecret;
+use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_template::Engine;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 

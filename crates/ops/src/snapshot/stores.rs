@@ -4,13 +4,13 @@ use std::path::Path;
 
 use bytes::Bytes;
 use futures::future::{OptionFuture, join_all};
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::layout::{Role, external_installation};
-use k3sup_rs_cluster::protocol::{Change, Facts, FileContent};
-use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_inventory::{Host, Inventory};
 use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_node::node::snapshots::s3::Bucket;
+use k3sup_rs_protocol::layout::{Role, external_installation};
+use k3sup_rs_protocol::snapshots::SnapshotView;
+use k3sup_rs_protocol::{Change, Facts, FileContent};
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_safeguards::address::NodeLocation;
 

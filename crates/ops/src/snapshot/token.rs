@@ -1,12 +1,12 @@
 //! Finds the token that opens a snapshot: the one that its cluster had when it was taken.
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::k3s::token::short_hash;
-use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_node::node::secrets;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 
 use crate::context::Context;
 use crate::server::ServerSession;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::view::ClusterView;
 use k3sup_rs_runner::reach::InventoryConnector;
 use tokio::time::timeout;
 

@@ -5,9 +5,9 @@ mod monitor;
 pub(crate) mod outage;
 mod overview;
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::view::ClusterView;
 use k3sup_rs_runner::reach::InventoryConnector;
 pub use monitor::{Monitor, Sample};
 pub use overview::{ApiServerStatus, Overview};

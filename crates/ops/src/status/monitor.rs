@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{Facts, Vitals};
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::view::ClusterView;
+use k3sup_rs_protocol::{Facts, Vitals};
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::Overview;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::k3s::log::{failure_message, is_store_full};
 use k3sup_rs_cluster::logs::mask_credentials;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::{Host, Inventory};
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::client::{ClientError, ClientResult, ErrorCause};

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::health::{Aspect, ClusterHealth, HealthScope, NodeState};
-use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::health::{ClusterHealth, HealthScope};
 use k3sup_rs_cluster::safety::node_of;
-use k3sup_rs_cluster::view::{ClusterView, NodeView};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Problem, Severity};
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::health::{Aspect, NodeState};
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::view::{ClusterView, NodeView};
 use k3sup_rs_runner::reach::InventoryConnector;
 use serde::Serialize;
 use tokio::time::timeout;

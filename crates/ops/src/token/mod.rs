@@ -7,12 +7,12 @@ mod store;
 use std::path::{Path, PathBuf};
 
 pub(crate) use archive::{UNKNOWN_ARCHIVE, archive_path, archived};
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::{Token, files, token};
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_node::node::http::basic;
 use k3sup_rs_safeguards::token::{TokenState, TokenSurvey};
 pub(crate) use policy::{LocalTokens, RunToken};

@@ -2,14 +2,14 @@
 
 use std::cell::OnceCell;
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ansible::inventory::sops::CIPHERTEXT_PREFIX;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_safeguards::token::{TokenPolicy, TokenState, TokenSurvey};
+use k3sup_rs_template::sops::CIPHERTEXT_PREFIX;
 
 use super::{TokenStore, generate, parse, repair_remedy, unfinished_rotation};
 use crate::distribution;

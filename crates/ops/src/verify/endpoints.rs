@@ -1,10 +1,10 @@
 //! The endpoints that the clients of the failure drill (`verify`) write to: each server, and the
 //! load balancers.
 
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_distribution::settings::{configured_address, server_url};
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_template::Engine;
 
 use crate::kubernetes;
 

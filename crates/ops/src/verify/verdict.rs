@@ -4,9 +4,9 @@
 use k3sup_rs_cluster::drill;
 use k3sup_rs_cluster::drill::{DrillFailureKind, DrillRow};
 use k3sup_rs_cluster::safety::node_of;
-use k3sup_rs_cluster::view::{ClusterView, MemberView};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::files;
+use k3sup_rs_protocol::view::{ClusterView, MemberView};
 use serde::Serialize;
 
 use super::clients::WriteLog;

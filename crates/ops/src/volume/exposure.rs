@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_distribution::settings::configured_address;
-use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_inventory::{Host, Inventory, NodeSettings};
 use k3sup_rs_safeguards::volumes::writes_file;
+use k3sup_rs_template::Engine;
 use k3sup_rs_volumes::{Server, Storage};
 use serde_json::Value as Json;
 

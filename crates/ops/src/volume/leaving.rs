@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::risk::Risk;
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::layout::{Layout, Role};
 use k3sup_rs_safeguards::volumes::restores_files;
 use k3sup_rs_volumes::{
     Backup, BackupChoice, Comparison, NodeState, Request, Restoration, RestoreResult, Volume,

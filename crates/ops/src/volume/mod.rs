@@ -14,9 +14,9 @@ pub(crate) mod restore;
 use std::collections::BTreeMap;
 
 pub use backup::{BackupRequest, backup};
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::Inventory;
 pub use k3sup_rs_volumes::{Backup, Restoration, RestoreResult};
 pub use rehearsal::{RehearsedVolume, VolumeRehearsal, VolumeRehearsalRequest};
 pub use report::{VolumeList, VolumeReport, list};

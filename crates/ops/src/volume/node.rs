@@ -3,14 +3,14 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::FileContent;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::FileContent;
+use k3sup_rs_protocol::layout::Role;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_safeguards::{NodeLocation, volumes};
+use k3sup_rs_template::Engine;
 use k3sup_rs_volumes::{Backup, Config, Request, Settings};
 use serde::de::DeserializeOwned;
 use serde_json::json;

@@ -1,13 +1,13 @@
 //! Matches the volumes of a cluster or of a snapshot with the inventory's hosts.
 
-use k3sup_rs_ansible::inventory::{Host, Inventory, has_two_names};
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_backup::Contents;
-use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_inventory::{Host, Inventory, has_two_names};
 use k3sup_rs_kube::Client;
+use k3sup_rs_protocol::layout::{Distribution, Role};
 use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_template::Engine;
 use k3sup_rs_volumes::Volume;
 use serde_json::Value as Json;
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_safeguards::volumes::{restores_files, skipped_claims};
 use k3sup_rs_volumes::{Backup, BackupChoice, NodeState, Request, Storage, Volume};

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::layout::{Layout, Role};
 use k3sup_rs_safeguards::volumes;
 use k3sup_rs_safeguards::volumes::files_for_restic;
+use k3sup_rs_template::Engine;
 use k3sup_rs_volumes::{Backup, RepositoryReader, Request};
 
 use super::forecast::Repository;

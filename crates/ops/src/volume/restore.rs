@@ -1,10 +1,10 @@
 //! Restores the files of one claim, or those that the volumes of a snapshot lack.
 
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_safeguards::volumes::{restores_files, skipped_claims, unknown_skipped_claims};
 use k3sup_rs_volumes::{BackupChoice, Request, Restoration, RestoreOptions, RestoreResult};
 

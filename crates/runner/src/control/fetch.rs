@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use k3sup_rs_ansible::template::{UrlLookupRequest, UrlTransport};
 use k3sup_rs_core::pki::tls;
+use k3sup_rs_template::{UrlLookupRequest, UrlTransport};
 use reqwest::header::LOCATION;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Response, StatusCode, Url};

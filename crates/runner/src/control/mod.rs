@@ -13,14 +13,14 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use chrono::{DateTime, FixedOffset, Local, Utc};
-use k3sup_rs_ansible::config::Config;
-use k3sup_rs_ansible::inventory::secret_texts;
-use k3sup_rs_ansible::template::{
-    InputTrace, LookupContext, PathMetadata, PluginKind, UrlLookupRequest, UrlTransport,
-};
 use k3sup_rs_cluster::logs::{is_credential_file, is_credential_name};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault::{Vault, is_encrypted};
+use k3sup_rs_inventory::config::Config;
+use k3sup_rs_inventory::secret_texts;
+use k3sup_rs_template::{
+    InputTrace, LookupContext, PathMetadata, PluginKind, UrlLookupRequest, UrlTransport,
+};
 use parking_lot::Mutex;
 use plugins::{PluginVariables, Plugins};
 use serde_json::{Map, Value as Json};
@@ -350,7 +350,7 @@ impl LookupContext for ControlMachine {
 mod tests {
     use std::sync::Arc;
 
-    use k3sup_rs_ansible::template::{Engine, Var, Vars};
+    use k3sup_rs_template::{Engine, Var, Vars};
     use serde_json::json;
 
     use super::*;

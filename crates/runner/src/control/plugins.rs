@@ -6,8 +6,8 @@ use std::io::{BufRead, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
-use k3sup_rs_ansible::config::Config;
-use k3sup_rs_ansible::template::{Engine, PluginKind, Vars, lookup_options};
+use k3sup_rs_inventory::config::Config;
+use k3sup_rs_template::{Engine, PluginKind, Vars, lookup_options};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};

@@ -7,13 +7,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::{CONNECTION_VARIABLES, Host, InventoryAdditions};
 use k3sup_rs_ansible::plan::keywords;
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::playbook::{Play, VarLayer};
-use k3sup_rs_ansible::template::{Var, Vars};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::{SourceDiagnostic, report};
+use k3sup_rs_inventory::{CONNECTION_VARIABLES, Host, InventoryAdditions};
+use k3sup_rs_template::{Var, Vars};
 use serde_json::{Map, Value as Json};
 
 use super::items::loop_iterations;

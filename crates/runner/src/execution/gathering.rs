@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use k3sup_rs_ansible::plan::{self, keywords};
 use k3sup_rs_ansible::playbook::Play;
 use k3sup_rs_ansible::playbook::program::PlayProgram;
-use k3sup_rs_ansible::template::{Engine, Reference, Vars, plain_text};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_template::{Engine, Reference, Vars, plain_text};
 use serde_json::{Map, Value as Json};
 
 use super::play::PlayState;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, ProgramStep, TaskStep};
 use k3sup_rs_ansible::playbook::{IncludeSource, IncludedTasks, VarLayer, expand_include};
-use k3sup_rs_ansible::template::{Trust, plain_text};
 use k3sup_rs_core::yaml::report;
+use k3sup_rs_template::{Trust, plain_text};
 use serde_json::{Map, Value as Json};
 
 use super::job::{ItemOutcome, ItemStage, Job};

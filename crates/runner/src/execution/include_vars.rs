@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::plan::keywords::KeywordValue as _;
 use k3sup_rs_ansible::playbook::{SourceFile, TaskLocation, VarLayer, load_vars};
-use k3sup_rs_ansible::template::{Var, Vars, plain_text, tagged_unsafe, unsafe_content};
 use k3sup_rs_core::fs::expand_home;
 use k3sup_rs_core::secret::MASK;
 use k3sup_rs_core::yaml::report;
+use k3sup_rs_template::{Var, Vars, plain_text, tagged_unsafe, unsafe_content};
 use serde_json::{Map, Value as Json, json};
 
 use super::job::ItemOutcome;

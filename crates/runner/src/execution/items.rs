@@ -6,8 +6,8 @@ use k3sup_rs_ansible::plan::keywords::{eval_keyword, eval_seconds};
 use k3sup_rs_ansible::plan::{conditions, variable_name};
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::playbook::{Loop, Setting, VarLayer};
-use k3sup_rs_ansible::template::{Engine, EvaluatedValue, TemplateError, Trust, Var, Vars};
 use k3sup_rs_core::secret::MASK;
+use k3sup_rs_template::{Engine, EvaluatedValue, TemplateError, Trust, Var, Vars};
 use serde_json::{Map, Value as Json, json};
 
 use super::job::{ItemOutcome, ItemStage, Job};

@@ -10,10 +10,10 @@ pub(crate) use conditions::ItemConditions;
 use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::plan::PlannedTask;
 use k3sup_rs_ansible::playbook::{SpannedText, VarLayer};
-use k3sup_rs_ansible::template::{ErrorKind, TemplateError, Var, Vars};
-use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_core::yaml::SourcePosition;
+use k3sup_rs_protocol::Change;
 use k3sup_rs_ssh::RemoteError;
+use k3sup_rs_template::{ErrorKind, TemplateError, Var, Vars};
 pub(crate) use keywords::EvaluatedKeywords;
 use serde_json::{Map, Value as Json, json};
 

@@ -5,7 +5,7 @@ use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::plan::keywords::KeywordValue as _;
 use k3sup_rs_ansible::playbook::check_arguments;
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::template::{ErrorKind, Var, Vars, plain_text};
+use k3sup_rs_template::{ErrorKind, Var, Vars, plain_text};
 use serde_json::{Map, Value as Json, json};
 
 use super::include_vars::include_vars;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_cluster::protocol::{Change, FileContent};
+use k3sup_rs_protocol::{Change, FileContent};
 use k3sup_rs_ssh::RemoteError;
 use sha2::{Digest, Sha256};
 

@@ -12,7 +12,7 @@ use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::modules::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError};
 use k3sup_rs_ansible::plan::{PlannedTask, affects};
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_protocol::Change;
 use k3sup_rs_ssh::RemoteError;
 
 use self::outcome::outcome_from_results;

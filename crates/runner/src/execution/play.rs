@@ -7,8 +7,8 @@ use std::sync::Arc;
 use futures::future::{FutureExt, LocalBoxFuture};
 use k3sup_rs_ansible::playbook::program::{HostFlow, PlayProgram, ProgramStep, TaskStep};
 use k3sup_rs_ansible::playbook::{HostOrder, Play, SpannedText, VarLayer};
-use k3sup_rs_ansible::template::{Var, Vars};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_template::{Var, Vars};
 use serde_json::json;
 
 use super::gathering::Gathering;

@@ -4,8 +4,8 @@ use k3sup_rs_ansible::plan::keywords::{self, KeywordValue};
 use k3sup_rs_ansible::playbook::{
     HostOrder, Play, Setting, SpannedText, WaveSize, is_free_strategy,
 };
-use k3sup_rs_ansible::template::{ErrorKind, OMIT, Reference, Syntax, TemplateError, Vars};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_template::{ErrorKind, OMIT, Reference, Syntax, TemplateError, Vars};
 use serde_json::Value as Json;
 
 use crate::hooks::Hooks;

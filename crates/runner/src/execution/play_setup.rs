@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_ansible::inventory::{PatternError, select_among};
 use k3sup_rs_ansible::playbook::{Play, Playbook, layer};
-use k3sup_rs_ansible::template::plain_text;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::yaml::report;
+use k3sup_rs_template::host_pattern::{PatternError, select_among};
+use k3sup_rs_template::plain_text;
 use serde_json::{Value as Json, json};
 
 use super::play_keywords::KeywordError;

@@ -3,7 +3,7 @@
 use k3sup_rs_ansible::plan::conditions;
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::playbook::{SpannedText, VarLayer};
-use k3sup_rs_ansible::template::{ErrorKind, TemplateError, Var, Vars};
+use k3sup_rs_template::{ErrorKind, TemplateError, Var, Vars};
 use serde_json::Value as Json;
 
 use super::job::ItemOutcome;

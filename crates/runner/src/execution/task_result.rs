@@ -8,7 +8,7 @@ mod report;
 
 use k3sup_rs_ansible::plan::{is_restricted_variable, keywords};
 use k3sup_rs_ansible::playbook::program::{FailureOutcome, PlayProgram, TaskStep};
-use k3sup_rs_ansible::template::{ErrorKind, TemplateError, Var};
+use k3sup_rs_template::{ErrorKind, TemplateError, Var};
 use serde_json::{Map, Value as Json, json};
 
 use super::items::render_label;

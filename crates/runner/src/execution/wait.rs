@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use k3sup_rs_ansible::modules::{Wait, WaitCondition};
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_protocol::{Read, ReadResult};
 use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json};
 

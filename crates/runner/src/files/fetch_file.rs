@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::modules::{FetchItem, FetchItemKind};
 use k3sup_rs_ansible::playbook::TaskLocation;
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_protocol::{Read, ReadResult};
 use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json, json};
 use sha1::Digest as _;

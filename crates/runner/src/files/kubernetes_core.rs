@@ -4,8 +4,8 @@
 use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::playbook::{SourceFile, read_vars};
-use k3sup_rs_ansible::template::Vars;
 use k3sup_rs_core::vault::is_encrypted;
+use k3sup_rs_template::Vars;
 use serde_json::Value as Json;
 
 use super::module_content::{ContentResult, decrypt, failed_outcome, supply_template};

@@ -4,10 +4,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use k3sup_rs_ansible::config::Config;
 use k3sup_rs_ansible::playbook::{ParseSettings, SourceFile, TaskLocation};
-use k3sup_rs_ansible::template::is_safe_name;
+use k3sup_rs_core::error::ExitCode;
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::fs::expand_home;
+use k3sup_rs_inventory::config::Config;
+use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_template::is_safe_name;
 
 use super::local_files::{LocalContent, LocalFiles};
 use super::python::Python;
@@ -15,9 +18,6 @@ use super::source_files::{display_path, read, source_file};
 use crate::conventions::Conventions;
 use crate::hosts::fleet::Fleet;
 use crate::inspect::is_local_host;
-use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_core::error::ExitCode;
-use k3sup_rs_core::error::Failure;
 
 /// The playbooks and templates that are compiled into the program.
 #[derive(Debug)]

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::modules::{LocalTree, ModuleInput, TreeFile, split_script_line};
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::template::{Encoding, Syntax, TemplateError, TemplateFile, Vars, file_error};
 use k3sup_rs_core::vault::is_encrypted;
+use k3sup_rs_template::{Encoding, Syntax, TemplateError, TemplateFile, Vars, file_error};
 use serde_json::Value as Json;
 
 use super::local_files::{self, LocalContent};

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::{InventoryOrigin, PatternError, select_among};
-use k3sup_rs_ansible::template::{LookupContext, Var, Vars};
-use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::InventoryOrigin;
+use k3sup_rs_protocol::layout::{Distribution, Role};
+use k3sup_rs_template::host_pattern::{PatternError, select_among};
+use k3sup_rs_template::{LookupContext, Var, Vars};
 
 /// The hosts and groups of a run, and the distribution to provision on them.
 #[derive(Clone, Debug, Default)]
@@ -76,7 +77,7 @@ impl FleetHost {
 }
 
 impl Fleet {
-    /// Returns the hosts that match `pattern` (see [`k3sup_rs_ansible::inventory::select`]). The built-in role
+    /// Returns the hosts that match `pattern` (see [`k3sup_rs_template::host_pattern::select`]). The built-in role
     /// groups always exist, even if the inventory has no hosts in them.
     pub fn select(&self, pattern: &str) -> Result<Vec<String>, PatternError> {
         Ok(self.select_among(pattern, false)?.into_iter().map(str::to_owned).collect())

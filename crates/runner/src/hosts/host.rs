@@ -7,10 +7,10 @@ use k3sup_rs_ansible::modules::{HostState, ModulePlan};
 use k3sup_rs_ansible::plan::{affects, is_cheap, is_volatile, reads_files};
 use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::playbook::program::{HostFlow, TaskStep};
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::layout::{Distribution, Role};
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, Facts, HostError, Read, ReadResult};
+use k3sup_rs_protocol::layout::{Distribution, Role};
+use k3sup_rs_protocol::{Change, ChangeResult, Facts, HostError, Read, ReadResult};
 use k3sup_rs_ssh::{RemoteError, Session};
+use k3sup_rs_template::Var;
 use serde_json::{Map, Value as Json};
 
 use super::fleet::FleetHost;

@@ -4,7 +4,7 @@
 use k3sup_rs_ansible::plan;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Playbook, VarLayer};
-use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_protocol::Read;
 use k3sup_rs_ssh::RemoteError;
 
 use crate::event::{Event, Status, TaskResult};

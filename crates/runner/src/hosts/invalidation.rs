@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_ansible::plan::{affects, reads_files};
-use k3sup_rs_cluster::protocol::{Change, PathKind, Read, ReadResult};
+use k3sup_rs_protocol::{Change, PathKind, Read, ReadResult};
 
 use super::host::HostRun;
 use super::quick_change::path_of_quick_change;

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{Change, HostErrorKind, LockHolder, Read};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_protocol::error::HostResult;
+use k3sup_rs_protocol::{Change, HostErrorKind, LockHolder, Read};
 use sha2::{Digest, Sha256};
 
 use super::host::HostRun;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_protocol::Change;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 

@@ -1,11 +1,11 @@
 //! Applies a playbook's connection settings: `remote_user`, `port`, `become`, and connection
 //! variables from plays, tasks and `set_fact`.
 
-use k3sup_rs_ansible::inventory::CONNECTION_VARIABLES;
-use k3sup_rs_ansible::plan::{BECOME_VARIABLES, check_become_method, keywords};
+use k3sup_rs_ansible::plan::{check_become_method, keywords};
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::playbook::{Inherited, Play, SpannedText, VarLayer};
-use k3sup_rs_ansible::template::{Engine, ErrorKind, TemplateError, Var, Vars};
+use k3sup_rs_inventory::{BECOME_VARIABLES, CONNECTION_VARIABLES};
+use k3sup_rs_template::{Engine, ErrorKind, TemplateError, Var, Vars};
 use serde_json::Value as Json;
 
 use super::host::HostRun;

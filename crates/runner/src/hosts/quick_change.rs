@@ -1,6 +1,6 @@
 //! Recognizes the changes that may share a round trip with the work of other tasks.
 
-use k3sup_rs_cluster::protocol::{Change, FileContent};
+use k3sup_rs_protocol::{Change, FileContent};
 
 /// The size of the largest file that is written quickly.
 const CONTENT_BYTES_MAX: usize = 64 * 1024;

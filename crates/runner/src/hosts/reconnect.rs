@@ -4,9 +4,7 @@
 
 use k3sup_rs_ansible::plan::PlannedTask;
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, HostError, Read, ReadResult, ServiceAction,
-};
+use k3sup_rs_protocol::{Change, ChangeResult, HostError, Read, ReadResult, ServiceAction};
 use k3sup_rs_ssh::RemoteError;
 
 use super::host::HostRun;

@@ -1,7 +1,7 @@
 //! The state that a run stores on a host for other runs: the operation lock and the markers of
 //! pending handlers.
 
-use k3sup_rs_cluster::protocol::{LockHolder, Read, ReadResult};
+use k3sup_rs_protocol::{LockHolder, Read, ReadResult};
 
 use super::host::HostRun;
 use crate::context::RunContext;

@@ -1,7 +1,7 @@
 //! Tracks whether the user wrote a host's `ssh` arguments, which can name commands that run on the
 //! control node.
 
-use k3sup_rs_ansible::template::{Engine, Trust, Var, Vars};
+use k3sup_rs_template::{Engine, Trust, Var, Vars};
 use serde_json::Value as Json;
 
 use super::login::{LoginScope, reference};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::plan::is_restricted_variable;
 use k3sup_rs_ansible::playbook::VarLayer;
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::protocol::{HostError, Read, ReadResult};
+use k3sup_rs_protocol::{HostError, Read, ReadResult};
 use k3sup_rs_ssh::RemoteError;
+use k3sup_rs_template::Var;
 use serde_json::{Map, Value as Json};
 
 use crate::context::RunContext;

@@ -8,9 +8,9 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};
 
-use k3sup_rs_ansible::inventory::variables::GIVEN_FACTS;
 use k3sup_rs_ansible::playbook::VarLayer;
-use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
+use k3sup_rs_inventory::variables::GIVEN_FACTS;
+use k3sup_rs_template::{HostVars, OtherHosts, Var, Vars};
 use serde_json::{Value as Json, json};
 
 use crate::hooks::{HookVarSource, HookVars};
@@ -180,7 +180,7 @@ impl SharedHostInputs {
         let outside = host.vars.outside().or(self.fleet.outside.as_ref());
         let mut vars = Vars::for_host(host.name.as_str())
             .with_outside(outside.cloned())
-            .with_defaults(k3sup_rs_ansible::inventory::variables::default_value);
+            .with_defaults(k3sup_rs_inventory::variables::default_value);
         if fact_vars.is_none() {
             vars.set("ansible_facts", Var::Plain(json!({})));
         }

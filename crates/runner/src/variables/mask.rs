@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use k3sup_rs_ansible::template::LookupContext;
 use k3sup_rs_cluster::logs::mask_url_passwords;
 use k3sup_rs_core::secret::{MASK, Secret};
+use k3sup_rs_template::LookupContext;
 use parking_lot::Mutex;
 use serde_json::Value as Json;
 

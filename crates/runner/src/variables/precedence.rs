@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::playbook::program::TaskVarLayers;
-use k3sup_rs_ansible::template::Vars;
+use k3sup_rs_template::Vars;
 
 use super::vars::VarScope;
 use crate::hosts::host::HostRun;
@@ -96,7 +96,7 @@ impl VarScope<'_> {
             }
         }
         vars.with_outside(host_vars.and_then(Vars::outside).cloned())
-            .with_defaults(k3sup_rs_ansible::inventory::variables::default_value)
+            .with_defaults(k3sup_rs_inventory::variables::default_value)
             .with_hosts(Arc::clone(&self.hosts))
             .with_others(Some(Arc::clone(&self.others)))
     }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use k3sup_rs_ansible::plan::keywords;
 use k3sup_rs_ansible::playbook::{Play, Playbook, VarLayer, VarsPrompt, layer};
-use k3sup_rs_ansible::template::{Var, Vars, plain_text};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_template::{Var, Vars, plain_text};
 use serde_json::{Map, Value as Json, json};
 
 use crate::hooks::Hooks;

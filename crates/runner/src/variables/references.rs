@@ -5,8 +5,8 @@ use std::path::Path;
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::playbook::{Setting, SpannedText, VarLayer};
-use k3sup_rs_ansible::template::{Reference, Syntax, Var, Vars};
 use k3sup_rs_core::vault::is_encrypted;
+use k3sup_rs_template::{Reference, Syntax, Var, Vars};
 use serde_json::Value as Json;
 
 use super::vars::{PlayVars, VarScope};

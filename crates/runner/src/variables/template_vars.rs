@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use chrono::{DateTime, Local};
 use k3sup_rs_ansible::playbook::VarLayer;
-use k3sup_rs_ansible::template::Var;
+use k3sup_rs_template::Var;
 use serde_json::{Value as Json, json};
 
 /// Returns Ansible's `template_…` variables for the template at `path` that is written to `dest`,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use k3sup_rs_ansible::playbook::program::{TaskStep, TaskVarLayers};
 use k3sup_rs_ansible::playbook::{PlaybookRole, VarLayer};
-use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
+use k3sup_rs_template::{HostVars, OtherHosts, Var, Vars};
 use serde_json::{Value as Json, json};
 
 use crate::hosts::host::HostRun;

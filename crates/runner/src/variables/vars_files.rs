@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k3sup_rs_ansible::playbook::{Play, SpannedText, VarLayer, load_vars};
-use k3sup_rs_ansible::template::{ErrorKind, OMIT, Vars};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
+use k3sup_rs_template::{ErrorKind, OMIT, Vars};
 
 use super::vars::PlayVars;
 use crate::hooks::Hooks;

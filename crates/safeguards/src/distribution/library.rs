@@ -58,7 +58,7 @@ fn is_built_in(name: &str) -> bool {
 mod tests {
     use std::fs;
 
-    use k3sup_rs_cluster::layout::Distribution;
+    use k3sup_rs_protocol::layout::Distribution;
 
     use super::*;
 

@@ -3,24 +3,23 @@
 mod library;
 mod run_state;
 
-pub(crate) use library::runs_operations;
-pub use library::{BUILT_INS, command_name};
-pub(crate) use run_state::{Provisioning, run_host};
-
 use k3sup_rs_ansible::playbook::Playbook;
 pub(crate) use k3sup_rs_builtin::server_keys;
 use k3sup_rs_builtin::{BuiltInProvisioner, BuiltInReads};
-use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::{NodeReads, Provisioner, SHARED_FILES};
 use k3sup_rs_k3s::{K3sProvisioner, K3sReads};
+use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_runner::Job;
+use k3sup_rs_runner::event::EventSink;
+pub(crate) use library::runs_operations;
+pub use library::{BUILT_INS, command_name};
+pub(crate) use run_state::{Provisioning, run_host};
 
 use crate::address::NodeLocation;
 use crate::observe::ClusterRun as _;
 use crate::policy::new_run;
-use k3sup_rs_runner::Job;
-use k3sup_rs_runner::event::EventSink;
 
 const ALL: [&dyn Provisioner; 2] = [&BuiltInProvisioner, &K3sProvisioner];
 

@@ -4,17 +4,17 @@
 //! unfinished restore.
 
 use futures::future::LocalBoxFuture;
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::safety::SafetyRule;
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::{RunHost, RunState};
+use k3sup_rs_protocol::view::ClusterView;
+use k3sup_rs_protocol::{Read, ReadResult};
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_template::{Engine, Var, Vars};
 
 use crate::Run;
 use crate::observe::ClusterRun as _;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// A run, as a distribution sees it.
 pub(crate) struct Provisioning<'r, 'a>(pub(crate) &'r mut Run<'a>);

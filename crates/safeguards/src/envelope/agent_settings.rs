@@ -5,17 +5,16 @@
 
 use std::sync::Arc;
 
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::k3s::flags;
-use k3sup_rs_cluster::k3s::flags::AgentSetting;
-use k3sup_rs_cluster::layout::{Distribution, Role};
+use k3sup_rs_cluster::change_plan::{ChangePlan, SettingChange, list};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::k3s::flags::{self, AgentSetting};
+use k3sup_rs_protocol::layout::{Distribution, Role};
+use k3sup_rs_template::Var;
 
 use super::Envelope;
 use crate::Run;
-use k3sup_rs_cluster::change_plan::{ChangePlan, SettingChange, list};
 
 /// The agents for which the playbook requests a restart.
 const VARIABLE: &str = "k3sup_outdated_agents";

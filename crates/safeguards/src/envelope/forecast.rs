@@ -7,25 +7,25 @@ use std::sync::Arc;
 
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Play, Playbook};
-use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::bootstrap::Action;
-use k3sup_rs_cluster::health::Applications;
-use k3sup_rs_cluster::k3s::flags;
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{
-    ApiAnswer, ApiQuery, Change, FileContent, ObjectChange, ObjectChangeKind, Read, ReadResult,
-};
+use k3sup_rs_cluster::change_plan::{ChangePlan, HOST_SETTINGS};
 use k3sup_rs_cluster::snapshots::expired;
 use k3sup_rs_core::yaml;
+use k3sup_rs_protocol::health::Applications;
+use k3sup_rs_protocol::k3s::flags;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::{
+    ApiAnswer, ApiQuery, Change, FileContent, ObjectChange, ObjectChangeKind, Read, ReadResult,
+};
+use k3sup_rs_runner::execution::job::ItemStage;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_template::Var;
 use serde_json::{Map, Value as Json, json};
 
 use crate::node::settings_of;
 use crate::phases::repair::gets_release;
 use crate::phases::repair::previous_files::{RESTART, RESTART_MARKER};
 use crate::{NodeLocation, Run};
-use k3sup_rs_cluster::change_plan::{ChangePlan, HOST_SETTINGS};
-use k3sup_rs_runner::execution::job::ItemStage;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The modules that change nothing, and whose results the conditions of later tasks read.
 const PURE_MODULES: [&str; 3] = ["stat", "slurp", "set_fact"];

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::safety::{SafetyRule, node_of};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::quorum::quorum;
 use k3sup_rs_core::risk::Risk;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_runner::waiter::Waiter;
 
 use super::identity::{
     ClusterIdentity, Comparison, Discrepancy, DiscrepancyKind, Evidence, HostEvidence, compare,
@@ -22,7 +23,6 @@ use crate::phases::has_phase;
 use crate::rules;
 use crate::rules::Intent;
 use crate::{Phase, Run};
-use k3sup_rs_runner::waiter::Waiter;
 
 /// A built-in agent stays ready for 20 seconds after the loss of its servers.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(24);

@@ -1,16 +1,16 @@
 //! Keeps `up` from putting an empty cluster in the place of an earlier one without the user's consent.
 
 use k3sup_rs_cluster::bootstrap::Action;
-use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::risk::Risk;
+use k3sup_rs_protocol::layout::{Distribution, Role};
 
 use super::{Envelope, SafetySnapshot};
 use crate::Run;
 use crate::rules;
 use crate::token::configured_token;
-use k3sup_rs_core::problem::Problem;
 
 /// Returns the ways back to the earlier cluster. They also work once an empty one runs.
 fn ways_back() -> [Remedy; 2] {

@@ -43,15 +43,18 @@ pub use history::OperationRecord;
 pub(crate) use identify::identify;
 pub(crate) use inspect::findings;
 pub use inspect::{ClusterRecords, read_records};
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_cluster::change_plan::ChangePlan;
-use k3sup_rs_cluster::health::Applications;
 use k3sup_rs_cluster::safety::SafetyRule;
-use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::risk::Risk;
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::health::Applications;
+use k3sup_rs_protocol::snapshots::SnapshotView;
+use k3sup_rs_runner::event::{Event, EventSink};
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::{Job, RunSummary};
 pub(crate) use observation::reads;
 use parking_lot::Mutex;
 pub(crate) use review::changed_settings;
@@ -67,9 +70,6 @@ use self::observation::Observation;
 use crate::token::TokenPolicy;
 pub use crate::transaction::conditions::ConditionSettings;
 use crate::{Phase, Run};
-use k3sup_rs_runner::event::{Event, EventSink};
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::{Job, RunSummary};
 
 /// One run of a command that changes a cluster.
 pub struct Envelope {

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_cluster::addresses::NodeAddresses;
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
+use k3sup_rs_protocol::{Read, ReadResult};
+use k3sup_rs_runner::hosts::host::HostRun;
 
 use super::applied::DigestKey;
 use super::history::History;
@@ -15,7 +16,6 @@ use super::unfinished;
 use crate::phases::addresses::addresses_of;
 use crate::token::configured_token;
 use crate::{NodeLocation, Run};
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// Returns the reads that an envelope adds to the first observation of a host.
 pub(crate) fn reads(host: &HostRun, location: &NodeLocation) -> Vec<Read> {

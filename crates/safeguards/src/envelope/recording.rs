@@ -5,12 +5,15 @@
 use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::snapshots::CHANGE_SAFETY_RETENTION;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::risk::Risk;
+use k3sup_rs_protocol::Change;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::operator::owner;
 
 use super::goal::Goal;
 use super::history::{History, OperationRecord};
@@ -23,9 +26,6 @@ use crate::phases::has_phase;
 use crate::phases::repair::gets_release;
 use crate::rules;
 use crate::{Phase, Run};
-use k3sup_rs_core::problem::Problem;
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::operator::owner;
 
 /// The number of lines of a plan that the history keeps.
 const CHANGES_MAX: usize = 50;

@@ -4,15 +4,15 @@
 //! loss of its data, and every way of uninstalling the node removes them.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
-use k3sup_rs_cluster::protocol::{Change, FileContent, Read, ReadResult};
+use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
+use k3sup_rs_protocol::{Change, FileContent, Read, ReadResult};
+use k3sup_rs_runner::hosts::host::HostRun;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::applied::DigestKey;
 use super::history::History;
 use super::identity::HostIdentity;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 const IDENTITY: &str = "k3sup-identity.json";
 const HISTORY: &str = "k3sup-history.json";

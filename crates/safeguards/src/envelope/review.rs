@@ -3,12 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::variables::{describe_setting, read_inputs};
 use k3sup_rs_ansible::playbook::Playbook;
-use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::change_plan::{ChangePlan, SettingChange, list};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::risk::Risk;
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_inventory::variables::{describe_setting, read_inputs};
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::operator::owner;
+use k3sup_rs_template::Var;
 use serde_json::json;
 
 use super::applied::{AppliedRecord, Difference, DigestKey, Input, SlipSearch, Target, mistake};
@@ -28,11 +33,6 @@ use crate::rules::Intent;
 use crate::transaction::{canary, drains};
 use crate::workloads::prepare_workloads;
 use crate::{Phase, Run};
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::change_plan::{ChangePlan, SettingChange, list};
-use k3sup_rs_core::problem::Problem;
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::operator::owner;
 
 /// Reviews the inventory. With the `playbook` that applies it, the plan also has nodes and objects.
 pub(super) async fn review(

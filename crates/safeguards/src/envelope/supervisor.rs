@@ -3,8 +3,16 @@
 use std::time::Duration;
 
 use futures::future::{LocalBoxFuture, join_all};
-use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_protocol::Change;
+use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_runner::Job;
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_runner::event::EventSink;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::hosts::lock::holder_id;
+use k3sup_rs_runner::hosts::lock_renewal::{RENEWAL_INTERVAL, while_renewing};
+use k3sup_rs_runner::waiter::Waiter;
 use tokio::sync::Mutex;
 
 use super::goal::nodes::{self, Start};
@@ -18,14 +26,6 @@ use crate::policy::run_within;
 use crate::rules;
 use crate::rules::Intent;
 use crate::transaction::{Comparison, compare, report_losses};
-use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_runner::Job;
-use k3sup_rs_runner::context::RunContext;
-use k3sup_rs_runner::event::EventSink;
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::hosts::lock::holder_id;
-use k3sup_rs_runner::hosts::lock_renewal::{RENEWAL_INTERVAL, while_renewing};
-use k3sup_rs_runner::waiter::Waiter;
 
 /// The time in which the servers must be ready after the command.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);

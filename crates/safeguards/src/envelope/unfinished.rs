@@ -2,10 +2,12 @@
 
 use std::fmt;
 
-use k3sup_rs_cluster::protocol::Read;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::ExitCode;
 use k3sup_rs_core::problem::{Check, Problem};
+use k3sup_rs_protocol::Read;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::hosts::lock::is_held_by_live_run;
 
 use super::history::{History, OperationRecord, format_time};
 use super::records::{exists, path_read};
@@ -13,8 +15,6 @@ use super::spec::{Marker, OperationSpec, Resume};
 use crate::observe::fence_read;
 use crate::phases::servers::describe_fences;
 use crate::{NodeLocation, Run};
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::hosts::lock::is_held_by_live_run;
 
 /// An operation that was started and not completed.
 #[derive(Clone, Debug)]

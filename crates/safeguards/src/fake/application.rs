@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use k3sup_rs_cluster::health::{Applications, ClusterObjects, WorkloadCause, WorkloadState};
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::health::{Applications, ClusterObjects, WorkloadCause, WorkloadState};
+use k3sup_rs_protocol::{
     ApiAction, ApiAnswer, ApiError, ApiQuery, ConditionState, DrainObstacles, KubeletRestart,
     MaintenancePlan, NodeEffect, NodeMetadata, ObjectChange, ObjectChangeKind, PodRejection,
 };
-use k3sup_rs_core::problem::Problem;
 
 use super::FakeHost;
 

@@ -1,9 +1,9 @@
 //! The answers of a Kubernetes API without any objects.
 
-use k3sup_rs_cluster::health::{Applications, ClusterObjects};
-use k3sup_rs_cluster::protocol::DrainObstacles;
-use k3sup_rs_cluster::protocol::{
-    ApiAnswer, ApiBody, ApiError, ApiQuery, Change, MaintenancePlan, ManifestReport, ReadResult,
+use k3sup_rs_protocol::health::{Applications, ClusterObjects};
+use k3sup_rs_protocol::{
+    ApiAnswer, ApiBody, ApiError, ApiQuery, Change, DrainObstacles, MaintenancePlan,
+    ManifestReport, ReadResult,
 };
 
 fn answer(query: &ApiQuery) -> ReadResult {

@@ -19,19 +19,18 @@ use std::sync::Arc;
 pub(super) use application::FakeApplication;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
+use k3sup_rs_protocol::{
     ApiQuery, Change, ChangeResult, Facts, FileContent, HostError, HostErrorKind, HostHttpResponse,
     Inode, LogPage, Nic, Output, PackageAction, PackageFacts, PathFacts, PathKind, Read,
     ReadResult, ServiceAction, ServiceFacts, StorePage, StoredSecrets,
 };
+use k3sup_rs_runner::context::Connector;
+use k3sup_rs_runner::hosts::fleet::FleetHost;
 use k3sup_rs_ssh::{RemoteError, Session};
 pub(super) use node::FakeDisk;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-
-use k3sup_rs_runner::context::Connector;
-use k3sup_rs_runner::hosts::fleet::FleetHost;
 
 /// Returns every fifth of the points at which a run can be interrupted, or all in a soak run.
 pub(super) fn crash_points(all: impl Iterator<Item = u32>) -> impl Iterator<Item = u32> {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_cluster::layout::{Distribution, Role};
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_core::quorum::quorum;
+use k3sup_rs_core::version::k3s_binary_version;
+use k3sup_rs_protocol::layout::{Distribution, Role};
+use k3sup_rs_protocol::view::{ClusterView, DiskView, MemberView, NodeView};
+use k3sup_rs_protocol::{
     DiskSpeed, HostError, HostErrorKind, ListenOutcome, MeasureRequest, MeasureResult,
     ProbeOutcome, Vitals,
 };
-use k3sup_rs_cluster::view::{ClusterView, DiskView, MemberView, NodeView};
-use k3sup_rs_core::quorum::quorum;
-use k3sup_rs_core::version::k3s_binary_version;
 use sha2::{Digest, Sha256};
 
 use super::{FakeFile, FakeWorld};
@@ -59,9 +59,7 @@ pub(super) fn measured(what: &MeasureRequest, blocked: &[String]) -> MeasureResu
         MeasureRequest::Probe { .. } => MeasureResult::Probe(ProbeOutcome::Yes { rtt_us: 100 }),
         MeasureRequest::Certificates { .. } => MeasureResult::Certificates(Vec::new()),
         MeasureRequest::Metrics(_) => MeasureResult::Metrics(None),
-        MeasureRequest::Store(_) => {
-            MeasureResult::Store(k3sup_rs_cluster::protocol::StoreStatus::default())
-        }
+        MeasureRequest::Store(_) => MeasureResult::Store(k3sup_rs_protocol::StoreStatus::default()),
         MeasureRequest::K3sSnapshots(_) => MeasureResult::Snapshots(None),
         MeasureRequest::NodeLog { .. } => MeasureResult::Log(String::new()),
     }

@@ -6,22 +6,21 @@ mod settings;
 use std::collections::BTreeMap;
 
 use k3sup_rs_cluster::checks::ClusterFacts;
-use k3sup_rs_cluster::health::{
-    ClusterHealth, HealthFacts, HealthProbeResult, HealthScope, HostHealthFacts, assess,
-};
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_cluster::health::{ClusterHealth, HealthFacts, HealthScope, HostHealthFacts, assess};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_protocol::health::HealthProbeResult;
+use k3sup_rs_protocol::{
     ApiAnswer, ApiError, ApiQuery, HostError, KubernetesApi, Read, ReadResult,
 };
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_runner::Job;
+use k3sup_rs_runner::event::EventSink;
+use k3sup_rs_runner::hosts::host::HostRun;
 
 use self::settings::configured_facts;
 pub(crate) use self::settings::has_custom_network;
 use crate::Run;
 use crate::address::NodeLocation;
 use crate::policy::new_run;
-use k3sup_rs_runner::Job;
-use k3sup_rs_runner::event::EventSink;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 type Reply = Result<ReadResult, HostError>;
 

@@ -1,12 +1,12 @@
 //! Derives from the inventory and the installed settings what a healthy cluster has.
 
 use k3sup_rs_cluster::health::{HealthFacts, HealthScope, HealthSettings, HostHealthFacts};
-use k3sup_rs_cluster::layout::{Distribution, Role};
+use k3sup_rs_protocol::layout::{Distribution, Role};
+use k3sup_rs_runner::hosts::fleet::FleetHost;
+use k3sup_rs_runner::hosts::host::HostRun;
 
 use crate::Run;
 use crate::node::settings_of;
-use k3sup_rs_runner::hosts::fleet::FleetHost;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// Returns whether an observation of `scope` contacts the hosts of `role`.
 pub(super) fn is_contacted(role: Option<Role>, scope: HealthScope) -> bool {

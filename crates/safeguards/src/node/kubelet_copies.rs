@@ -5,16 +5,16 @@
 //! deletes a copy, so the settings would outlast the removal of their source or of their argument.
 
 use k3sup_rs_cluster::k3s::ComponentSettings;
-use k3sup_rs_cluster::k3s::installed::K3sInstallation;
-use k3sup_rs_cluster::protocol::{Change, Read, ReadResult, ServiceAction};
+use k3sup_rs_protocol::k3s::installed::K3sInstallation;
+use k3sup_rs_protocol::{Change, Read, ReadResult, ServiceAction};
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_runner::hosts::host::HostRun;
 use k3sup_rs_ssh::RemoteError;
 use serde_json::json;
 
 use super::state_of;
 use crate::phases::repair::was_broken;
 use crate::survey::components::{KUBELET, is_copied, kubelet_settings};
-use k3sup_rs_runner::context::RunContext;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 const DIRECTORY: &str = "kubelet.conf.d";
 

@@ -3,16 +3,17 @@
 use k3sup_rs_cluster::checks::check_awaited_mounts;
 use k3sup_rs_cluster::k3s::log::{failure_message, relevant_lines};
 use k3sup_rs_cluster::k3s::{LogCause, classify};
-use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::logs::{
-    CONTAINERD, component_named_in, containerd_log, mask_credentials, node_writer,
+use k3sup_rs_cluster::logs::mask_credentials;
+use k3sup_rs_protocol::layout::{Layout, Role};
+use k3sup_rs_protocol::log_components::{
+    CONTAINERD, component_named_in, containerd_log, node_writer,
 };
-use k3sup_rs_cluster::protocol::{LogQuery, LogSource, LogWriter, Read, ReadResult};
+use k3sup_rs_protocol::{LogQuery, LogSource, LogWriter, Read, ReadResult};
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_runner::hosts::host::HostRun;
 
 use crate::distribution::provisioner;
 use crate::survey::boot_disks;
-use k3sup_rs_runner::context::RunContext;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The number of lines that are quoted.
 const QUOTED_LINES: u16 = 20;

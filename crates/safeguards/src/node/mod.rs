@@ -8,19 +8,19 @@ pub(crate) mod readiness;
 mod requests;
 
 use futures::future::LocalBoxFuture;
-use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::Read;
 use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_protocol::Read;
+use k3sup_rs_protocol::layout::{Layout, Role};
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_runner::hooks::{AwaitedRead, HostHooks, LockTerms, TaskRequest, WaitResult};
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::hosts::reconnect::ChangeOutcome;
 use k3sup_rs_ssh::RemoteError;
 
 use self::kubelet_copies::KubeletCopies;
 use self::readiness::NodeWait;
 use crate::envelope::Envelope;
 use crate::phases::repair::previous_files::PreviousFiles;
-use k3sup_rs_runner::context::RunContext;
-use k3sup_rs_runner::hooks::{AwaitedRead, HostHooks, LockTerms, TaskRequest, WaitResult};
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::hosts::reconnect::ChangeOutcome;
 
 /// What a run keeps about the node of a host.
 #[derive(Clone, Default)]

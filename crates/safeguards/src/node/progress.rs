@@ -2,18 +2,16 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::{
-    ApiAction, ApiQuery, Change, HostError, Read, ReadResult, ServiceAction,
-};
-use k3sup_rs_ssh::RemoteError;
-
-use super::{NodeState, node_service};
+use k3sup_rs_protocol::{ApiAction, ApiQuery, Change, HostError, Read, ReadResult, ServiceAction};
 use k3sup_rs_runner::context::RunContext;
 use k3sup_rs_runner::execution::wait::pause;
 use k3sup_rs_runner::hosts::fleet::FleetHost;
 use k3sup_rs_runner::hosts::host::HostRun;
 use k3sup_rs_runner::hosts::reconnect::ChangeOutcome;
 use k3sup_rs_runner::waiter::{REPORT_INTERVAL, WaitProgress};
+use k3sup_rs_ssh::RemoteError;
+
+use super::{NodeState, node_service};
 
 /// The time that such a step gets to end by itself after an interruption.
 const INTERRUPTION_GRACE: Duration = Duration::from_secs(5);

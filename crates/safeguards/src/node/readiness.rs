@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::{Read, ReadResult, ServiceFacts};
-use k3sup_rs_cluster::view::KubernetesView;
+use k3sup_rs_protocol::view::KubernetesView;
+use k3sup_rs_protocol::{Read, ReadResult, ServiceFacts};
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::waiter::WaitProgress;
 use k3sup_rs_ssh::RemoteError;
 
 use super::node_service;
 use crate::phases::repair::process::{restart_count, restart_count_read};
-use k3sup_rs_runner::context::RunContext;
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::waiter::WaitProgress;
 
 /// The time for which the host waits before it responds.
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -1,15 +1,15 @@
 //! Sends the changes of a task, after those that save the files which it replaces and prepare a start of K3s.
 
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, HostError, HostErrorKind, ServiceAction};
+use k3sup_rs_protocol::{Change, ChangeResult, HostError, HostErrorKind, ServiceAction};
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_runner::hooks::TaskRequest;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::hosts::reconnect::ChangeOutcome;
 use k3sup_rs_ssh::RemoteError;
 
 use super::progress::change_with_progress;
 use super::{kubelet_copies, node_service};
 use crate::phases::repair::previous_files;
-use k3sup_rs_runner::context::RunContext;
-use k3sup_rs_runner::hooks::TaskRequest;
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::hosts::reconnect::ChangeOutcome;
 
 /// Sends `request`. With `retries_start`, a node whose start fails gets a second one: the service
 /// manager reports the first crash, which may be an accident.

@@ -3,15 +3,15 @@
 use k3sup_rs_cluster::addresses::{
     AddressPlan, ClusterAddresses, NodeAddresses, address_of_url, refuse,
 };
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::address::authority;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_protocol::{Read, ReadResult};
+use k3sup_rs_runner::hosts::host::HostRun;
 
 use super::{Phase, has_phase};
 use crate::Run;
 use crate::node::settings_of;
 use crate::observe::ClusterRun as _;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// Finds the changed addresses. Hosts are read again only if their nodes do not respond.
 pub(crate) async fn plan_addresses(run: &mut Run<'_>) {

@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use k3sup_rs_ansible::modules::needs_full_program;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{HostOrder, Play, Playbook};
-use k3sup_rs_ansible::template::{Reference, Syntax};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_runner::variables::references::loop_variables;
+use k3sup_rs_runner::variables::vars::PlayVars;
+use k3sup_rs_runner::variables::vars_files::has_templated_vars_files;
+use k3sup_rs_template::{Reference, Syntax};
 
 use super::{CLUSTER_STATE, Phase, has_cluster};
 use crate::Run;
 use crate::cluster::STATE_VARIABLES;
 use crate::observe::ClusterRun as _;
-use k3sup_rs_runner::variables::references::loop_variables;
-use k3sup_rs_runner::variables::vars::PlayVars;
-use k3sup_rs_runner::variables::vars_files::has_templated_vars_files;
 
 /// The prefix of the names that a playbook does not use for its own variables.
 const PREFIX: &str = "k3sup_";

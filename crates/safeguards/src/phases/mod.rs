@@ -23,8 +23,9 @@ use std::collections::BTreeSet;
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::template::Var;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_runner::variables::vars::PlayVars;
+use k3sup_rs_template::Var;
 
 use self::addresses::check_addresses;
 use self::bootstrap::{check_bootstrap, plan_bootstrap};
@@ -41,7 +42,6 @@ use crate::rules;
 use crate::rules::Intent;
 use crate::token::{choose_token, mask_tokens};
 use crate::workloads::{plan_rollout, prepare_workloads};
-use k3sup_rs_runner::variables::vars::PlayVars;
 
 /// A step that reads or checks the cluster before a playbook runs. No phase changes a host. They
 /// run in the order of this list.

@@ -5,14 +5,16 @@ use std::net::SocketAddr;
 
 use k3sup_rs_ansible::plan;
 use k3sup_rs_ansible::plan::QuorumHazard;
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{
-    Change, MeasureRequest, MeasureResult, ProbeEndpoint, ProbeOutcome, Read, ReadResult,
-};
 use k3sup_rs_cluster::rolling;
 use k3sup_rs_cluster::safety::{SafetyRule, node_of};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::{
+    Change, MeasureRequest, MeasureResult, ProbeEndpoint, ProbeOutcome, Read, ReadResult,
+};
+use k3sup_rs_runner::execution::job::Job;
+use k3sup_rs_runner::hosts::host::HostRun;
 
 use super::api_servers::check_api_remains;
 use super::outages::check_agent_restart;
@@ -20,8 +22,6 @@ use super::servers::observe_servers;
 use super::{CLUSTER_STATE, add_phases};
 use crate::Run;
 use crate::observe::ClusterRun as _;
-use k3sup_rs_runner::execution::job::Job;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The timeouts of the successive probes of a port, since one slow reply is no fault.
 const PROBE_TIMEOUTS_MS: [u64; 2] = [3_000, 15_000];

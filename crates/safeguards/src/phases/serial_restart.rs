@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_cluster::protocol::{Change, ServiceAction};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_protocol::{Change, ServiceAction};
+use k3sup_rs_runner::execution::job::Job;
+use k3sup_rs_runner::waiter::Waiter;
 
 use crate::Run;
 use crate::observe::ClusterRun as _;
 use crate::phases::quorum::check_safety;
-use k3sup_rs_runner::execution::job::Job;
-use k3sup_rs_runner::waiter::Waiter;
 
 /// The time that a restarted server gets to become a healthy member again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);

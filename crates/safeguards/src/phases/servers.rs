@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_ansible::playbook::{Play, Playbook};
 use k3sup_rs_cluster::fence::Fence;
-use k3sup_rs_cluster::protocol::ReadResult;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::ReadResult;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::variables::vars::PlayVars;
 
 use super::{Phase, has_phase, no_plays, run_phases};
 use crate::Run;
 use crate::observe::fence_read;
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::variables::vars::PlayVars;
 
 /// Returns whether each host is observed: those that `playbook` targets, the nodes that have
 /// been observed before, and with [`Phase::ObserveCluster`] all servers.

@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use k3sup_rs_ansible::template::Var;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_template::Var;
 
 use crate::Run;
 

@@ -3,12 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::checks::{self, virtual_ip};
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{
-    CommandSpec, MeasureRequest, Nic, ProbeEndpoint, Read, ReadResult,
-};
 use k3sup_rs_cluster::virtual_ip::{
     CONFIG_FILE, SERVICE, SYSTEM_CONFIG_FILE, VirtualIp, VirtualIpHost, parse_address,
 };
@@ -16,13 +11,16 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::settings::configured_address;
 use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::{CommandSpec, MeasureRequest, Nic, ProbeEndpoint, Read, ReadResult};
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_runner::hosts::fleet::FleetHost;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_template::Var;
 use serde_json::json;
 
 use crate::Run;
 use crate::observe::ClusterRun as _;
-use k3sup_rs_runner::context::RunContext;
-use k3sup_rs_runner::hosts::fleet::FleetHost;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// Prints the neighbour table's entry for `$1`, once the kernel has tested an old one again.
 const NEIGHBOUR_SCRIPT: &str = r#"PATH=$PATH:/usr/sbin:/sbin

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use k3sup_rs_ansible::playbook::{Playbook, VarLayer};
-use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml;
+use k3sup_rs_protocol::layout::{Layout, Role};
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_runner::hosts::host::HostRun;
 
 use super::planned_files::{PlannedFile, visit_planned_files};
 use crate::Run;
 use crate::observe::ClusterRun as _;
-use k3sup_rs_runner::context::RunContext;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The content of a host's files, by path. This is also the order in which a node reads them.
 pub(crate) type HostFiles = BTreeMap<String, String>;

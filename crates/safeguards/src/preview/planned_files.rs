@@ -3,18 +3,16 @@
 
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Playbook, VarLayer};
-use k3sup_rs_ansible::template::{
-    Engine, ErrorKind, EvaluatedValue, RenderedText, TemplateError, Vars,
-};
 use k3sup_rs_core::error::Failure;
-use serde_json::Value as Json;
-
-use crate::Run;
 use k3sup_rs_runner::context::RunContext;
 use k3sup_rs_runner::execution::items::loop_iterations;
 use k3sup_rs_runner::files::library::LibraryFile;
 use k3sup_rs_runner::files::local_files::LocalContent;
 use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_template::{Engine, ErrorKind, EvaluatedValue, RenderedText, TemplateError, Vars};
+use serde_json::Value as Json;
+
+use crate::Run;
 
 /// One iteration of a task that writes a file or creates a directory.
 pub(super) struct PlannedFile<'a, 'run> {

@@ -6,12 +6,12 @@ mod remove_tree;
 mod shellcheck;
 mod virtual_ip;
 
-use k3sup_rs_ansible::inventory::{ExtraVars, Inventory};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::{ExtraVars, Inventory};
+use k3sup_rs_runner::reach::fleet;
 
 use super::*;
 use crate::distribution::BUILT_INS;
-use k3sup_rs_runner::reach::fleet;
 
 const TOKEN: &str = "hunter22hunter22hunter22hunter22";
 

@@ -1,18 +1,18 @@
 //! Collects the files that `up` would write to a new node, for the templates of user data.
 
 use k3sup_rs_ansible::playbook::VarLayer;
-use k3sup_rs_ansible::template::{RenderedText, Var, Vars};
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::is_secret_name;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_template::{RenderedText, Var, Vars};
 use serde_json::{Value as Json, json};
 
 use super::bad_input;
 use super::config_check::{HostFiles, check_node_files};
 use super::planned_files::{ContentError, PlannedFile, visit_planned_files};
 use crate::Run;
-use k3sup_rs_runner::context::RunContext;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The variable through which a template asks for the node's files.
 pub(super) const NODE_FILES: &str = "node_files";

@@ -3,19 +3,19 @@
 //! An entry can name any file or directory in `server/manifests`. K3s then deletes all objects of those files, and the
 //! files themselves (`pkg/deploy/controller.go`). It describes each file in an Addon.
 
-use super::{Intent, Observation, Verdict};
 use std::path::Path;
 
 use k3sup_rs_cluster::k3s::PACKAGED_COMPONENTS;
-use k3sup_rs_cluster::protocol::{ApiAnswer, ApiError, ApiQuery};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::problem::Problem;
 use k3sup_rs_kube::json::items;
 use k3sup_rs_kube::manifests::PROTECTED_KINDS;
+use k3sup_rs_protocol::{ApiAnswer, ApiError, ApiQuery};
+use k3sup_rs_runner::hosts::host::HostRun;
 use serde_json::Value as Json;
 
-use k3sup_rs_core::problem::Problem;
-use k3sup_rs_runner::hosts::host::HostRun;
+use super::{Intent, Observation, Verdict};
 
 const ADDONS: &str = "/apis/k3s.cattle.io/v1/namespaces/kube-system/addons";
 

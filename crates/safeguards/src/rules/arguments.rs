@@ -1,26 +1,26 @@
 //! Refuses the settings of Kubernetes components that would do their harm before a verification could
 //! notice it.
 
-use super::node_changes::{self, CONTROLLERS, NodeChange};
-use super::{Intent, Observation, Verdict, all};
-use crate::survey::components::KUBELET;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
 use k3sup_rs_cluster::k3s::ComponentSettings;
-use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::duration;
 use k3sup_rs_core::error::Failure;
-use serde_json::{Map, Value as Json, json};
-
-use crate::node::settings_of;
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_protocol::{Read, ReadResult};
 use k3sup_rs_runner::context::RunContext;
 use k3sup_rs_runner::hosts::host::HostRun;
+use serde_json::{Map, Value as Json, json};
+
+use super::node_changes::{self, CONTROLLERS, NodeChange};
+use super::{Intent, Observation, Verdict, all};
+use crate::node::settings_of;
+use crate::survey::components::KUBELET;
 
 const PROXY: &str = "kube-proxy-arg";
 

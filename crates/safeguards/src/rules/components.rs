@@ -3,12 +3,13 @@
 //! The verification of a node cannot notice this: it no longer expects a component that is turned off,
 //! and the rules of kube-proxy keep working until a pod moves.
 
-use super::{Intent, Observation, Verdict, notice};
-use k3sup_rs_cluster::health::Applications;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::health::Applications;
+
+use super::{Intent, Observation, Verdict, notice};
 
 /// A part of a distribution on which the traffic of applications depends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

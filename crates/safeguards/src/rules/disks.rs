@@ -1,9 +1,9 @@
 //! Refuses the commands that would take the empty mount point of a disk for that disk.
 
-use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::ExitCode;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::layout::Layout;
 use k3sup_rs_runner::hosts::host::HostRun;
 
 use super::{Intent, Observation, Verdict, all};

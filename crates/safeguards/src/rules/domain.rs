@@ -1,9 +1,9 @@
 //! Refuses a new DNS domain. Running pods keep the old one, and the DNS servers drop it only minutes
 //! after the run, so no verification could notice the harm.
 
-use k3sup_rs_cluster::k3s::flags::Hazard;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::k3s::flags::Hazard;
 
 use super::{Intent, Observation, Verdict};
 use crate::node::settings_of;

@@ -2,13 +2,14 @@
 //!
 //! A rollback would come too late for the images that such a kubelet deletes.
 
-use super::{Intent, Observation, Verdict};
-use crate::survey::components::kubelet_settings;
-use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, Read, ReadResult};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_kube::workloads::part_of;
+use k3sup_rs_protocol::{MeasureRequest, MeasureResult, Read, ReadResult};
+
+use super::{Intent, Observation, Verdict};
+use crate::survey::components::kubelet_settings;
 
 const SETTINGS: [&str; 2] = ["eviction-hard", "eviction-soft"];
 

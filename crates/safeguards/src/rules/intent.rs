@@ -1,13 +1,13 @@
 //! What a command is about to do, as far as rules ask.
 
 use k3sup_rs_cluster::change_plan::{ChangePlan, SettingChange};
-use k3sup_rs_cluster::health::Applications;
-use k3sup_rs_cluster::k3s::flags::{self, Hazard};
+use k3sup_rs_protocol::health::Applications;
+use k3sup_rs_protocol::k3s::flags::{self, Hazard};
+use k3sup_rs_protocol::layout::Role;
 use k3sup_rs_runner::hosts::host::HostRun;
 
 use crate::Run;
 use crate::transaction::keeps_changes;
-use k3sup_rs_cluster::layout::Role;
 
 /// The way in which an operation restarts nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

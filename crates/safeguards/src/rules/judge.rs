@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_ansible::modules::HostState;
-use k3sup_rs_cluster::protocol::{ApiAnswer, ApiError, ApiQuery, HostError, Read, ReadResult};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::observed::{Observed, ReadError};
 use k3sup_rs_core::problem::{Check, Problem, Severity, settle};
+use k3sup_rs_protocol::{ApiAnswer, ApiError, ApiQuery, HostError, Read, ReadResult};
 
 use super::observation::{API, Answers, Gaps, Observation};
 use super::{Intent, Rule, Verdict};

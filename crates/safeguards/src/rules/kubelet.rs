@@ -1,19 +1,19 @@
 //! Refuses the restart of a kubelet that would end its running pods, for its new limits or its Node's labels,
 //! and the restart of a node that would lose its kubelet.
 
-use super::{Intent, Observation, RestartKind, Verdict, node_changes, notice};
-use crate::survey::components::KUBELET;
 use std::collections::BTreeSet;
 
+use k3sup_rs_cluster::change_plan::list;
 use k3sup_rs_cluster::k3s::ComponentSettings;
-use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, KubeletRestart, PodRejection, ReadResult};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
-
-use crate::survey::components::file_destinations;
-use k3sup_rs_cluster::change_plan::list;
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::{ApiAnswer, ApiQuery, KubeletRestart, PodRejection, ReadResult};
+
+use super::{Intent, Observation, RestartKind, Verdict, node_changes, notice};
+use crate::survey::components::KUBELET;
+use crate::survey::components::file_destinations;
 
 const MAX_PODS: &str = "max-pods";
 const SYSCTLS: &str = "allowed-unsafe-sysctls";

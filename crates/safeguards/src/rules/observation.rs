@@ -7,13 +7,13 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 
 use k3sup_rs_ansible::modules::HostState;
-use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::checks::HostInspection;
-use k3sup_rs_cluster::health::Applications;
-use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, Read, ReadResult};
 use k3sup_rs_core::observed::{Observed, ReadError};
+use k3sup_rs_protocol::health::Applications;
+use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_protocol::{ApiAnswer, ApiQuery, Read, ReadResult};
 use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_template::Var;
 use serde_json::Value as Json;
 
 use crate::cluster::ClusterState;

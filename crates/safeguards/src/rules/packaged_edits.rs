@@ -2,14 +2,15 @@
 //!
 //! Each server applies the files in its `manifests` directory again when it starts (K3s `pkg/deploy/controller.go`).
 
-use super::{Intent, Observation, Verdict, all};
-use crate::rules::RestartKind;
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::risk::Risk;
+use k3sup_rs_protocol::{Read, ReadResult};
 use serde_json::Value as Json;
+
+use super::{Intent, Observation, Verdict, all};
+use crate::rules::RestartKind;
 
 /// The keys that K3s's manifests have. It leaves other keys alone.
 const RESET_KEYS: [&str; 5] = ["Corefile", "config.json", "helperPod.yaml", "setup", "teardown"];

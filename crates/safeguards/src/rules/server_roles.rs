@@ -1,12 +1,12 @@
 //! Refuses changes of `server_role` during which no server would run the API, or none the store.
 
-use super::{Intent, Observation, Verdict};
-use k3sup_rs_cluster::layout::ServerComponents;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
-
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::layout::ServerComponents;
 use k3sup_rs_runner::hosts::host::HostRun;
+
+use super::{Intent, Observation, Verdict};
 
 /// The components of a server before and after a run.
 #[derive(Clone, Copy, Debug)]

@@ -2,14 +2,14 @@
 #![expect(clippy::unnecessary_wraps, reason = "the signature of a rule")]
 
 use k3sup_rs_cluster::change_plan::{SettingChange, list};
-use k3sup_rs_cluster::health::WorkloadState;
-use k3sup_rs_cluster::k3s::flags::Hazard;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::health::WorkloadState;
+use k3sup_rs_protocol::k3s::flags::Hazard;
+use k3sup_rs_protocol::layout::external_installation;
 use k3sup_rs_runner::hosts::host::HostRun;
 
 use super::{Intent, Observation, Verdict, all, notice};
-use k3sup_rs_cluster::layout::external_installation;
 
 const DEFAULT_PORT: &str = "6443";
 const DEFAULT_NODE_PORTS: &str = "30000-32767";

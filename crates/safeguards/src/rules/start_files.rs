@@ -3,9 +3,19 @@
 use std::path::Path;
 
 use futures::future::LocalBoxFuture;
+use k3sup_rs_cluster::checks::FileFault;
+use k3sup_rs_cluster::checks::FileKind;
+use k3sup_rs_cluster::checks::HostInspection;
+use k3sup_rs_cluster::checks::explain_hand_mount;
+use k3sup_rs_cluster::checks::is_shared_credential;
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_runner::Job;
+use k3sup_rs_runner::event::EventSink;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_template::Var;
 use serde_json::Value as Json;
 
 use super::{Intent, Observation, RestartKind, START_FILES, Verdict, all, notice, require};
@@ -14,16 +24,6 @@ use crate::observe::ClusterRun as _;
 use crate::phases::no_plays;
 use crate::policy::new_run;
 use crate::survey::{drop_ins, used_mounts};
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::checks::FileFault;
-use k3sup_rs_cluster::checks::FileKind;
-use k3sup_rs_cluster::checks::HostInspection;
-use k3sup_rs_cluster::checks::explain_hand_mount;
-use k3sup_rs_cluster::checks::is_shared_credential;
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::Job;
-use k3sup_rs_runner::event::EventSink;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// Checks that the working nodes of `job` would start again, without changing anything.
 ///

@@ -1,11 +1,12 @@
 //! Tests of whole rules, on an inventory and the answers of its hosts. Nothing is contacted.
 
 use k3sup_rs_cluster::change_plan::SettingChange;
-use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_cluster::protocol::{ApiAnswer, ApiBody, ApiQuery, HostError, Read, ReadResult};
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::observed::Observed;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::{Inventory, InventoryRequest};
+use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_protocol::view::ClusterView;
+use k3sup_rs_protocol::{ApiAnswer, ApiBody, ApiQuery, HostError, Read, ReadResult};
 use k3sup_rs_runner::{Job, Library, Options, reach};
 use serde_json::json;
 
@@ -13,8 +14,6 @@ use super::judge::{conclude, first_answers};
 use super::*;
 use crate::preview::{Offline, assume_facts};
 use crate::{BUILT_INS, policy};
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ansible::inventory::InventoryRequest;
 
 /// The result of a read on any host, or of a query.
 pub(super) type Answer = Result<ReadResult, HostError>;

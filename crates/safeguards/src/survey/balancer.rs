@@ -1,18 +1,18 @@
 //! Inspects a load balancer: its services, its configuration, and a request through it.
 
 use k3sup_rs_cluster::checks::{BalancerInspection, HostInspection};
-use k3sup_rs_cluster::protocol::{
-    HttpRequest, MeasureRequest, MeasureResult, ProbeEndpoint, ProbeOutcome, Read, ReadResult,
-};
 use k3sup_rs_core::address::authority;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
+use k3sup_rs_protocol::{
+    HttpRequest, MeasureRequest, MeasureResult, ProbeEndpoint, ProbeOutcome, Read, ReadResult,
+};
+use k3sup_rs_runner::hosts::host::HostRun;
 
 use super::location_of;
 use super::reader::Reader;
 use crate::Run;
 use crate::address::NodeLocation;
 use crate::node::settings_of;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The timeout of the request, which includes the load balancer's attempts at other servers.
 const REQUEST_TIMEOUT_MS: u64 = 6_000;

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_cluster::checks::HostInspection;
-use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::fs::local_mounts::{DeclaredMount, first_missing};
 use k3sup_rs_core::fs::mounts::Mounts;
 use k3sup_rs_core::observed::ReadError;
+use k3sup_rs_protocol::layout::Layout;
+use k3sup_rs_protocol::{Read, ReadResult};
 
 use super::reader::Reader;
 use super::used_mounts;

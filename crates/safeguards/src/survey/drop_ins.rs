@@ -1,15 +1,15 @@
 //! Finds the drop-in files on a host that replace settings of the inventory.
 
-use k3sup_rs_cluster::k3s::installed::is_list;
-use k3sup_rs_cluster::layout::{Distribution, Layout, is_skipped_drop_in};
 use k3sup_rs_core::yaml;
+use k3sup_rs_protocol::k3s::installed::is_list;
+use k3sup_rs_protocol::layout::{Distribution, Layout, is_skipped_drop_in};
+use k3sup_rs_runner::hosts::host::HostRun;
 use serde_json::Value as Json;
 
 use super::reader::Reader;
 use crate::Run;
 use crate::node::settings_of;
 use crate::phases::repair::process::{process_age_s, process_read};
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The drop-ins of the configuration that `up` writes.
 const OWN_DROP_INS: [&str; 4] =

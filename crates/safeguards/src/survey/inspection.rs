@@ -10,12 +10,13 @@ use k3sup_rs_cluster::checks::{
     FileFault, FileKind, HostInspection, Inspections, LINK_SCRIPT, LinkInspection, NetworkTopology,
 };
 use k3sup_rs_cluster::decisions::credentials::{FileStatus, is_passwd_modified};
-use k3sup_rs_cluster::layout::{Layout, Role, external_installation};
-use k3sup_rs_cluster::protocol::{HostErrorKind, Read, ReadResult};
 use k3sup_rs_core::fs::local_mounts::DeclaredMount;
 use k3sup_rs_core::observed::{Observed, ReadError};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::yaml;
+use k3sup_rs_protocol::layout::{Layout, Role, external_installation};
+use k3sup_rs_protocol::{HostErrorKind, Read, ReadResult};
+use k3sup_rs_runner::hosts::host::HostRun;
 
 use super::balancer::inspect_balancer;
 use super::components::{file_destinations, kubelet_sources};
@@ -32,7 +33,6 @@ use crate::observe::fence_read;
 use crate::phases::repair::process::{
     process_age_s, process_read, restart_count, restart_count_read,
 };
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The settings for the networks of pods and Services, with the defaults of both distributions.
 const NETWORKS: [(&str, &str); 2] =

@@ -20,11 +20,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::StreamExt as _;
 use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_cluster::checks::{ClockOffset, ClusterFacts, HostObservation, counters};
-use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, Read, ReadResult};
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_core::pki::token::Token;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::{MeasureRequest, MeasureResult, Read, ReadResult};
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::hosts::initial_reads::mark_host_lost;
 
 use self::network::survey_network;
 use super::Run;
@@ -32,8 +34,6 @@ use crate::cluster::ClusterState;
 use crate::distribution::Provisioning;
 use crate::node::settings_of;
 use crate::observe::ClusterRun as _;
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::hosts::initial_reads::mark_host_lost;
 
 /// The measurements to take on a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

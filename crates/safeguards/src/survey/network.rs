@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_cluster::checks::{HostObservation, NetworkTopology, ProbeObservation, RequiredPort};
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_core::limits::{API_SERVER_PORT, KUBELET_PORT};
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::{
     DiskSpeed, ListenOutcome, MeasureRequest, MeasureResult, ProbeEndpoint, ProbeOutcome, Read,
     ReadResult,
 };
-use k3sup_rs_core::limits::{API_SERVER_PORT, KUBELET_PORT};
+use k3sup_rs_runner::hosts::host::HostRun;
 
 use super::{SurveyDepth, SurveyResults, location_of, survey_all};
 use crate::Run;
 use crate::address::NodeLocation;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The timeout for probing one port, in milliseconds.
 const PROBE_TIMEOUT_MS: u64 = 2_000;

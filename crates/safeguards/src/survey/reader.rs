@@ -1,9 +1,9 @@
 //! Gives an inspection the results that are known, and collects the reads that it still needs.
 
 use k3sup_rs_ansible::modules::HostState;
-use k3sup_rs_cluster::protocol::{CommandSpec, HostError, Output, Read, ReadResult, ServiceFacts};
 use k3sup_rs_core::fs::mounts::Mounts;
 use k3sup_rs_core::observed::{Observed, ReadError};
+use k3sup_rs_protocol::{CommandSpec, HostError, Output, Read, ReadResult, ServiceFacts};
 
 /// The size of the largest file that is inspected.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

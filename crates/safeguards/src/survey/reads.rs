@@ -2,17 +2,17 @@
 
 use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_cluster::checks::{HostObservation, PortObservation, SpaceObservation};
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_cluster::rolling::skew::Version;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::snapshots::ServerSnapshotStatus;
+use k3sup_rs_protocol::{
     CommandSpec, MeasureRequest, MeasureResult, PortListener, Read, ReadResult, ServiceFacts,
 };
-use k3sup_rs_cluster::rolling::skew::Version;
-use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
+use k3sup_rs_runner::hosts::host::HostRun;
 
 use super::SurveyDepth;
 use crate::address::NodeLocation;
 use crate::distribution::node_reads;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The initial space that a server's store needs: two log segments, a snapshot and certificates.
 const STORE_BYTES_MIN: u64 = 128 * 1024 * 1024;
@@ -246,8 +246,8 @@ fn describe_holder(port_listener: &PortListener) -> String {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::layout::{Distribution, K3sNode, Layout, ServerComponents};
-    use k3sup_rs_cluster::protocol::{PathFacts, PathKind};
+    use k3sup_rs_protocol::layout::{Distribution, K3sNode, Layout, ServerComponents};
+    use k3sup_rs_protocol::{PathFacts, PathKind};
 
     use super::*;
 

@@ -2,9 +2,11 @@
 
 use k3sup_rs_cluster::checks::FirewallInspection;
 use k3sup_rs_cluster::checks::requirements::{KubeletInspection, Prerequisite, accepts_cgroup_v1};
-use k3sup_rs_cluster::protocol::ReadResult;
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_protocol::ReadResult;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::variables::vars::PlayVars;
 
 use super::reader::Reader;
 use crate::address::NodeLocation;
@@ -12,8 +14,6 @@ use crate::distribution::node_reads;
 use crate::node::settings_of;
 use crate::phases::has_phase;
 use crate::{Phase, Run};
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::variables::vars::PlayVars;
 
 /// Prints the name of the active firewall, and then its rules.
 const FIREWALL_SCRIPT: &str = r#"export LC_ALL=C

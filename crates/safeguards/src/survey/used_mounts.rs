@@ -1,6 +1,6 @@
 //! Compares the mounts of a host with those of its running containers.
 
-use k3sup_rs_cluster::layout::Layout;
+use k3sup_rs_protocol::layout::Layout;
 
 use super::boot_disks::{check_file, run_with_functions};
 use super::reader::Reader;

@@ -1,10 +1,10 @@
 //! Tests of `site.yml` and `reset.yml` with load balancers.
 
-use k3sup_rs_cluster::protocol::Facts;
+use k3sup_rs_protocol::Facts;
+use k3sup_rs_template::Var;
 
 use super::*;
 use crate::fake::FakeFile;
-use k3sup_rs_ansible::template::Var;
 
 /// Returns the text of a file on a host.
 fn text(stage: &TestCluster, host: &str, path: &str) -> String {

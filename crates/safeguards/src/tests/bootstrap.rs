@@ -4,14 +4,14 @@ mod k3s;
 mod repair;
 
 use bytes::Bytes;
+use k3sup_rs_core::error::ExitCode;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_runner::RunSummary;
+use k3sup_rs_template::Var;
+use serde_json::json;
 
 use super::super::fake::{FakeDisk, FakeFile, crash_points};
 use super::*;
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_core::error::ExitCode;
-use k3sup_rs_runner::RunSummary;
-use serde_json::json;
 
 fn assert_up(stage: &TestCluster) {
     let world = stage.world.lock();

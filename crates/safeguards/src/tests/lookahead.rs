@@ -2,14 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, Facts, Read, ReadResult};
-
-use super::*;
-use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::{Change, ChangeResult, Facts, Read, ReadResult};
 use k3sup_rs_runner::Connector;
 use k3sup_rs_runner::Job;
 use k3sup_rs_runner::files::library::Library;
 use k3sup_rs_runner::hosts::fleet::FleetHost;
+
+use super::*;
 
 /// What happens when `agent1` is about to write `/srv/b`.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -17,16 +17,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use futures::future::BoxFuture;
-use k3sup_rs_ansible::template::Vars;
-use k3sup_rs_cluster::protocol::HostError;
-use k3sup_rs_core::secret::Secret;
-use k3sup_rs_ssh::{RemoteError, Session};
-use parking_lot::Mutex;
-
-use super::fake::{FakeConnector, FakeWorld};
-use super::*;
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::HostError;
+use k3sup_rs_protocol::layout::Role;
 use k3sup_rs_runner::Connector;
 use k3sup_rs_runner::Job;
 use k3sup_rs_runner::Options;
@@ -35,6 +29,12 @@ use k3sup_rs_runner::event::{Event, Status, TaskResult};
 use k3sup_rs_runner::files::library::Library;
 use k3sup_rs_runner::hosts::fleet::Fleet;
 use k3sup_rs_runner::hosts::fleet::FleetHost;
+use k3sup_rs_ssh::{RemoteError, Session};
+use k3sup_rs_template::Vars;
+use parking_lot::Mutex;
+
+use super::fake::{FakeConnector, FakeWorld};
+use super::*;
 
 type Reply<'a, T> = BoxFuture<'a, Result<Vec<Result<T, HostError>>, RemoteError>>;
 
@@ -113,10 +113,7 @@ impl TestCluster {
         for (number, name) in names.iter().enumerate() {
             let mut vars = Vars::for_host(name.as_str());
             let address = format!("10.0.9.{}", number + 1);
-            vars.set(
-                "ansible_host",
-                k3sup_rs_ansible::template::Var::Plain(address.as_str().into()),
-            );
+            vars.set("ansible_host", k3sup_rs_template::Var::Plain(address.as_str().into()));
             self.fleet.hosts.push(FleetHost {
                 name: name.clone(),
                 role: Some(Role::LoadBalancer),

@@ -1,14 +1,14 @@
 //! The files that `up` writes to nodes: user data, checks before writing, and second networks.
 
-use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_cluster::protocol::{Facts, Nic, NicAddress};
+use k3sup_rs_core::error::ExitCode;
+use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_protocol::{Facts, Nic, NicAddress};
+use k3sup_rs_runner::files::library::Library;
+use k3sup_rs_template::Var;
 use serde_json::{Value as Json, json};
 
 use super::*;
 use crate::fake::FakeFile;
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_core::error::ExitCode;
-use k3sup_rs_runner::files::library::Library;
 
 /// Returns a cluster in which `real_host` is not a lab host, and has a second network.
 fn cluster(distribution: Distribution, real_host: &str, vars: &Json) -> TestCluster {

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_runner::files::library::Library;
 
 use super::*;
 use crate::overrides::check;
-use k3sup_rs_runner::files::library::Library;
 
 fn directory_with(files: &[(&str, &str)]) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();

@@ -1,11 +1,12 @@
 //! Tests of the hosts that a user's playbook contacts, and of the phases that it gets.
 
-use super::*;
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::ExitCode;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_protocol::layout::Role;
 use k3sup_rs_runner::RunSummary;
 use serde_json::json;
+
+use super::*;
 
 /// The files next to each playbook.
 const FILES: [(&str, &str); 8] = [
@@ -133,7 +134,7 @@ fn delegation_and_add_host_reach_only_the_server_that_they_name() {
 fn a_delegated_task_cannot_stop_the_server_that_quorum_needs() {
     let mut cluster = TestCluster::running();
     let layout =
-        k3sup_rs_cluster::layout::Layout::new(cluster.fleet.distribution, Role::Server, None);
+        k3sup_rs_protocol::layout::Layout::new(cluster.fleet.distribution, Role::Server, None);
     let stop = |server: &str| {
         let service = json!({ "name": layout.service, "state": "stopped" });
         json!([{ "hosts": "agents", "tasks": [{ "service": service, "delegate_to": server }] }])

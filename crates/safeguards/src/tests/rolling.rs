@@ -1,12 +1,13 @@
 //! Tests of `restart.yml` and `replace.yml`: ordering, refusals and recovery from a crash at every
 //! point.
 
-use super::*;
-use crate::fake::crash_points;
-use k3sup_rs_ansible::template::Var;
 use k3sup_rs_core::error::ExitCode;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::RunSummary;
+use k3sup_rs_template::Var;
+
+use super::*;
+use crate::fake::crash_points;
 
 /// Performs the two runs of the `replace` command.
 async fn replace(stage: &mut TestCluster, node: &str) -> Result<(), Failure> {

@@ -1,13 +1,13 @@
 //! Edits of one file by several hosts.
 
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, Read, ReadResult};
-
-use super::*;
+use k3sup_rs_protocol::{Change, ChangeResult, Read, ReadResult};
 use k3sup_rs_runner::Connector;
 use k3sup_rs_runner::Job;
 use k3sup_rs_runner::Options;
 use k3sup_rs_runner::files::library::Library;
 use k3sup_rs_runner::hosts::fleet::FleetHost;
+
+use super::*;
 
 /// Gives all hosts the disk of `agent1`, and the machine ID that the function returns for a name.
 struct SharedDisk(FakeConnector, fn(&str) -> &str);

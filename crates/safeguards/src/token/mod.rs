@@ -10,18 +10,21 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::playbook::Playbook;
-use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::decisions::credentials::agents_share_token;
-use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::k3s::token::short_hash;
-use k3sup_rs_cluster::layout::{Layout, Role, external_installation};
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
-use k3sup_rs_cluster::view::DiskView;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::problem::{Check, Problem, Severity};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::k3s::installed::K3sInstallation;
+use k3sup_rs_protocol::layout::{Layout, Role, external_installation};
+use k3sup_rs_protocol::view::DiskView;
+use k3sup_rs_protocol::{Read, ReadResult};
+use k3sup_rs_runner::Job;
+use k3sup_rs_runner::event::EventSink;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_template::Var;
 use serde_json::json;
 use survey::{ServerReply, ServerTokens, differs, tokens_of};
 pub use survey::{TokenState, TokenSurvey};
@@ -32,9 +35,6 @@ use crate::observe::ClusterRun as _;
 use crate::phases::has_phase;
 use crate::policy::new_run;
 use crate::{Phase, Run, SurveyPurpose};
-use k3sup_rs_runner::Job;
-use k3sup_rs_runner::event::EventSink;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The longest token file, in bytes.
 const FILE_BYTES_MAX: u64 = 4096;

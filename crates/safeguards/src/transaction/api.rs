@@ -2,16 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::health::{Applications, WorkloadState};
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_protocol::health::{Applications, WorkloadState};
+use k3sup_rs_protocol::{
     ApiAction, ApiAnswer, ApiError, ApiQuery, Change, ChangeResult, KubernetesApi, Read, ReadResult,
 };
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_runner::hosts::reconnect::ChangeOutcome;
+use k3sup_rs_runner::waiter::Waiter;
 
 use crate::Run;
 use crate::node::progress::change_with_progress;
-use k3sup_rs_runner::hosts::reconnect::ChangeOutcome;
-use k3sup_rs_runner::waiter::Waiter;
 
 /// The least pause between two observations, however often pods change.
 const PAUSE_MIN: Duration = Duration::from_millis(100);

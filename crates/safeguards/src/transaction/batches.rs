@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::health::WorkloadState;
+use k3sup_rs_protocol::health::WorkloadState;
 
 use super::node::Node;
 use super::{api, conditions};

@@ -1,7 +1,7 @@
 //! Gives new settings first to the agents on which their harm would interrupt the fewest workloads.
 
-use k3sup_rs_cluster::health::WorkloadState;
-use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_protocol::health::WorkloadState;
+use k3sup_rs_protocol::layout::Role;
 
 use crate::Run;
 

@@ -4,19 +4,19 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::{Applications, WorkloadCause, WorkloadState};
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::ApiError;
+use k3sup_rs_protocol::health::{Applications, WorkloadCause, WorkloadState};
+use k3sup_rs_runner::event::Event;
+use k3sup_rs_runner::waiter::Waiter;
 
 use super::judge::{BASELINE_TIMEOUT, POLL_INTERVAL};
 use super::planner::{Harm, REFUSAL_TIME, Step, Verification, lacks_pods};
 use super::ports::{self, client};
 use super::{api, keeps_changes};
 use crate::Run;
-use k3sup_rs_runner::event::Event;
-use k3sup_rs_runner::waiter::Waiter;
 
 /// The time that an application gets to have a ready pod again.
 const TIMEOUT: Duration = Duration::from_secs(60);

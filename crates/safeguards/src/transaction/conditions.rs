@@ -7,22 +7,22 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::future::LocalBoxFuture;
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
-use k3sup_rs_cluster::protocol::{
-    ApiAnswer, ApiError, ApiQuery, ConditionRequest, ConditionState, ObjectCondition,
-};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::problem::{Check, Problem};
 use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_protocol::{
+    ApiAnswer, ApiError, ApiQuery, ConditionRequest, ConditionState, ObjectCondition,
+};
+use k3sup_rs_runner::waiter::Waiter;
+use k3sup_rs_template::{Engine, Var, Vars};
 use serde_json::json;
 
 use super::node::{Kind, Node};
 use super::{api, applies, drains};
 use crate::Run;
 use crate::node::settings_of;
-use k3sup_rs_runner::waiter::Waiter;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -6,22 +6,22 @@
 use std::collections::BTreeMap;
 
 use k3sup_rs_ansible::modules::drain_timeout_ms;
-use k3sup_rs_cluster::protocol::{
-    ApiAction, ApiAnswer, ApiQuery, Change, DrainObstacles, DrainOptions, Maintenance,
-};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::problem::Waiver;
 use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_protocol::{
+    ApiAction, ApiAnswer, ApiQuery, Change, DrainObstacles, DrainOptions, Maintenance,
+};
+use k3sup_rs_runner::execution::job::{ItemOutcome, ItemStage, Job};
+use k3sup_rs_runner::hosts::host::HostRun;
 
 use super::api;
 use super::host_paths::files_left_behind;
 use crate::envelope::OperationSpec;
 use crate::node::settings_of;
 use crate::{Run, rules};
-use k3sup_rs_runner::execution::job::{ItemOutcome, ItemStage, Job};
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// A `before` hook may remove an obstacle, for example by scaling an application up.
 fn has_hook(run: &Run<'_>, index: usize) -> bool {

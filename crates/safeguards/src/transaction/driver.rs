@@ -3,8 +3,11 @@
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::playbook::Setting;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
-use k3sup_rs_cluster::protocol::ApiAction;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_protocol::ApiAction;
+use k3sup_rs_runner::event::Event;
+use k3sup_rs_runner::execution::job::{ItemStage, Job};
+use k3sup_rs_runner::execution::play::PlayState;
 use serde_json::{Value as Json, json};
 
 use super::heartbeats::Heartbeats;
@@ -14,9 +17,6 @@ use super::stage::{Stage, StepFailure};
 use super::{api, applies, batches, conditions, drains, drop_ins, metadata, rollout, steps};
 use crate::Run;
 use crate::envelope::progress;
-use k3sup_rs_runner::event::Event;
-use k3sup_rs_runner::execution::job::{ItemStage, Job};
-use k3sup_rs_runner::execution::play::PlayState;
 
 /// The disruption of the nodes of one wave.
 pub(super) struct Driver<'a, 'c, 'p> {

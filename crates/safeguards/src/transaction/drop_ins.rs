@@ -4,8 +4,8 @@
 //! annotation of its Node (`pkg/nodeconfig/nodeconfig.go`), and the built-in node keeps the same in a file.
 //! Equivalent drop-ins can be made from those.
 
-use k3sup_rs_cluster::layout::{NODE_ARGUMENTS_FILE, OMITTED_ARGUMENT};
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_protocol::layout::{NODE_ARGUMENTS_FILE, OMITTED_ARGUMENT};
+use k3sup_rs_protocol::{Read, ReadResult};
 use serde_json::{Map, Value as Json, json};
 
 use super::api;

@@ -7,14 +7,14 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
-use k3sup_rs_cluster::protocol::{ApiAction, ApiQuery, Change, KubernetesApi, Read, ReadResult};
+use k3sup_rs_protocol::{ApiAction, ApiQuery, Change, KubernetesApi, Read, ReadResult};
+use k3sup_rs_runner::Connector;
+use k3sup_rs_runner::hosts::fleet::FleetHost;
 use k3sup_rs_ssh::RemoteError;
 
 use super::api;
 use super::node::{Kind, Node};
 use crate::Run;
-use k3sup_rs_runner::Connector;
-use k3sup_rs_runner::hosts::fleet::FleetHost;
 
 /// The time between two looks at the Leases, and before the first.
 const INTERVAL: Duration = Duration::from_secs(5);

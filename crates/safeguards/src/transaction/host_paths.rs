@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use k3sup_rs_cluster::protocol::{MovingHostPath, PathFacts, PathKind, Read, ReadResult};
 use k3sup_rs_core::fs::mounts::Mounts;
 use k3sup_rs_core::observed::Observed;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::{MovingHostPath, PathFacts, PathKind, Read, ReadResult};
 
 use super::drains::index_of;
 use crate::Run;

@@ -5,10 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::health::{ClusterHealth, HealthScope};
-use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiError, Change, FileContent, PodProbe};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::{Problem, Severity};
+use k3sup_rs_protocol::{ApiAction, ApiAnswer, ApiError, Change, FileContent, PodProbe};
+use k3sup_rs_runner::event::Event;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::waiter::Waiter;
 
 use super::planner::{self, Harm, Lapses, Policy, RECOVERY_TIME, Step, Verification};
 use super::ports::{self, Ports};
@@ -18,9 +21,6 @@ use crate::Run;
 use crate::health::observe_health;
 use crate::node::settings_of;
 use crate::phases::repair::previous_files::put_private;
-use k3sup_rs_runner::event::Event;
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::waiter::Waiter;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -2,16 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiQuery, NodeEffect, NodeMetadata};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::{ApiAction, ApiAnswer, ApiError, ApiQuery, NodeEffect, NodeMetadata};
 
 use super::judge::{self, Rejection, Subject, Verified};
 use super::{api, keep_remedy, keeps_changes};
 use crate::Run;
 use crate::rules;
-use k3sup_rs_cluster::protocol::ApiError;
 
 async fn effects(
     run: &mut Run<'_>,

@@ -51,11 +51,12 @@ use futures::future::LocalBoxFuture;
 pub(crate) use judge::{POLL_INTERVAL, workload_timeout};
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::health::ClusterHealth;
-use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_cluster::protocol::{ApiAction, Change, NodeMetadata, Read, ReadResult};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::layout::Layout;
+use k3sup_rs_protocol::{ApiAction, Change, NodeMetadata, Read, ReadResult};
+use k3sup_rs_runner::execution::job::{ItemStage, Job};
 pub(crate) use rollout::after_play;
 
 use self::judge::Subject;
@@ -64,7 +65,6 @@ use self::rollout::Committed;
 use crate::Run;
 use crate::phases::api_servers::guards_kubernetes;
 use crate::phases::repair::previous_files;
-use k3sup_rs_runner::execution::job::{ItemStage, Job};
 
 /// The transactions of a run.
 #[derive(Default)]

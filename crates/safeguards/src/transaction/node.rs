@@ -1,6 +1,8 @@
 //! What a playbook has declared for one node, and which steps of the driver follow from that.
 
-use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_runner::event::Status;
+use k3sup_rs_runner::execution::job::{ItemOutcome, ItemStage, Job};
 use serde::Deserialize;
 use serde_json::Value as Json;
 
@@ -10,8 +12,6 @@ use super::stage::StepFailure;
 use crate::Run;
 use crate::envelope::progress;
 use crate::phases::repair::previous_files;
-use k3sup_rs_runner::event::Status;
-use k3sup_rs_runner::execution::job::{ItemOutcome, ItemStage, Job};
 
 /// The kind of a disruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]

@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::{Aspect, ClusterHealth, WorkloadCause, WorkloadState};
-use k3sup_rs_cluster::protocol::PodProbe;
+use k3sup_rs_cluster::health::ClusterHealth;
 use k3sup_rs_cluster::rolling::gates;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_protocol::PodProbe;
+use k3sup_rs_protocol::health::{Aspect, WorkloadCause, WorkloadState};
 
 use super::record::{Record, component_warnings};
 

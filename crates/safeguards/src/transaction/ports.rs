@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::{Applications, HealthProbe, HealthProbeResult, WorkloadState};
-use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, ReadResult};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_protocol::health::{Applications, HealthProbe, HealthProbeResult, WorkloadState};
+use k3sup_rs_protocol::{ApiAnswer, ApiQuery, ReadResult};
+use k3sup_rs_runner::waiter::Waiter;
 
 use super::judge::probes_pods;
 use super::{POLL_INTERVAL, api};
 use crate::Run;
-use k3sup_rs_runner::waiter::Waiter;
 
 /// The names of Services, by the addresses at which they serve.
 pub(crate) type Ports = BTreeMap<SocketAddr, String>;

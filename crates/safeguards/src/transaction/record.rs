@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_cluster::health::{Aspect, ClusterHealth, WorkloadState, lacks_kubelet};
-use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_cluster::protocol::{ApiBody, NodeMetadata, Read};
+use k3sup_rs_cluster::health::{ClusterHealth, lacks_kubelet};
 use k3sup_rs_core::problem::{Problem, Severity, Subject};
+use k3sup_rs_protocol::health::{Aspect, WorkloadState};
+use k3sup_rs_protocol::layout::Layout;
+use k3sup_rs_protocol::{ApiBody, NodeMetadata, Read};
 use serde::{Deserialize, Serialize};
 
 use super::ports::Ports;

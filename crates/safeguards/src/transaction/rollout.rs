@@ -5,15 +5,15 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::protocol::{Change, ReadResult};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_protocol::{Change, ReadResult};
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_runner::hosts::initial_reads::mark_host_lost;
+use k3sup_rs_template::Var;
 
 use crate::Run;
 use crate::phases::repair::previous_files::{self, PreviousFiles};
 use crate::phases::shared_settings::DEPENDENTS_VARIABLE;
-use k3sup_rs_runner::hosts::host::HostRun;
-use k3sup_rs_runner::hosts::initial_reads::mark_host_lost;
 
 /// A node that runs with the new files of this run.
 #[derive(Debug)]

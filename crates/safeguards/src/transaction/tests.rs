@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::{Aspect, NodeState, WorkloadState};
 use k3sup_rs_core::problem::{Problem, Severity};
+use k3sup_rs_protocol::health::{Aspect, NodeState, WorkloadState};
 use serde_json::{Value as Json, json};
 
 use super::comparison::Losses;

@@ -2,7 +2,7 @@
 //!
 //! The test uses a token such as a kubelet requests, of a service account that has no roles.
 
-use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiBody, ApiRequest, ApiVerb};
+use k3sup_rs_protocol::{ApiAction, ApiAnswer, ApiBody, ApiRequest, ApiVerb};
 use serde_json::{Value as Json, json};
 
 use super::api;

@@ -6,13 +6,13 @@
 
 use k3sup_rs_ansible::plan::QuorumHazard;
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_cluster::protocol::{Change, ServiceAction};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_protocol::{Change, ServiceAction};
+use k3sup_rs_runner::execution::job::Job;
 
 use super::{conditions, judge, metadata};
 use crate::Run;
 use crate::overrides;
-use k3sup_rs_runner::execution::job::Job;
 
 /// What a job means for the transaction of its host.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -2,8 +2,10 @@
 
 use std::fmt;
 
-use k3sup_rs_ansible::template::Var;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::execution::job::ItemOutcome;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_template::Var;
 use serde_json::{Value as Json, json};
 
 use super::driver::Driver;
@@ -11,8 +13,6 @@ use super::drop_ins::EditedDropIn;
 use super::node::{Kind, Node, Setback};
 use super::stage::StepFailure;
 use super::{judge, keep_remedy, rollout, steps};
-use k3sup_rs_runner::execution::job::ItemOutcome;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The result of the steps of one host.
 type Steps = Result<(), StepFailure>;

@@ -1,8 +1,7 @@
 //! The entries of the variable `charts`.
 
-use k3sup_rs_ansible::inventory::sops;
-use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_core::yaml;
+use k3sup_rs_template::{Engine, Vars, sops};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
@@ -98,7 +97,7 @@ mod tests {
         let values = json!({ "password": value, "sops": { "mac": value } });
         let mut vars = Vars::new();
         let charts = json!([{ "name": "a", "chart": "b", "values": values }]);
-        vars.set("charts", k3sup_rs_ansible::template::Var::Plain(charts));
+        vars.set("charts", k3sup_rs_template::Var::Plain(charts));
         let error = Chart::list(&Engine::new(), &vars).err().unwrap();
         assert!(error.contains("SOPS ciphertext"), "{error}");
     }

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::inventory::variables::secret_items;
-use k3sup_rs_ansible::template::{Engine, RenderedText, Var, Vars, detection};
 use k3sup_rs_cluster::logs::is_credential_file;
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::variables::secret_items;
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_template::{Engine, RenderedText, Var, Vars, detection};
 use k3sup_rs_volumes::{Config, HostFile};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
 use super::sources;
 use super::variables::list;
-use k3sup_rs_runner::context::RunContext;
 
 /// The sources that have been read, so that each is read and decrypted once for all hosts.
 #[derive(Default)]

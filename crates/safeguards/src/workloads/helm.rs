@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::release::{DownloadError, ReleaseDownloader};
 use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_template::{Engine, Vars};
 
 use super::programs::{given_program, go_architecture};
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::protocol::Manifest;
 use k3sup_rs_kube::json::items;
 use k3sup_rs_kube::manifests::pod_spec;
+use k3sup_rs_protocol::Manifest;
 use serde_json::Value as Json;
 
 const HOSTNAME: &str = "kubernetes.io/hostname";

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_ansible::inventory::variables::validation_problem;
-use k3sup_rs_ansible::template::{Engine, Var, Vars, plain_text};
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_inventory::variables::validation_problem;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_template::{Engine, Var, Vars, plain_text};
 use serde_json::{Map, Value as Json, json};
 
 use crate::Run;

@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::process::Command;
 
-use k3sup_rs_ansible::inventory::sops;
 use k3sup_rs_core::yaml;
 use k3sup_rs_kube::json::items;
+use k3sup_rs_template::sops;
 
 pub(super) const FILE_NAMES: [&str; 3] =
     ["kustomization.yaml", "kustomization.yml", "Kustomization"];

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::inventory::sops;
-use k3sup_rs_ansible::template::{Engine, RenderedText, Vars, detection};
-use k3sup_rs_cluster::protocol::{ApiBody, EmptySource, Manifest, ManifestSet};
 use k3sup_rs_core::yaml;
 use k3sup_rs_kube::manifests::{
     CHARTS_ORIGIN, check_unique, parse, parse_as_kubectl, set_default_namespace,
 };
+use k3sup_rs_protocol::{ApiBody, EmptySource, Manifest, ManifestSet};
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_template::{Engine, RenderedText, Vars, detection, sops};
 use serde::Deserialize;
 
 use super::charts::{Chart, helm_chart};
@@ -17,7 +17,6 @@ use super::variables::{is_defined, list, omissions};
 use super::{kustomize, sources};
 use crate::Run;
 use crate::observe::ClusterRun as _;
-use k3sup_rs_runner::context::RunContext;
 
 const SUFFIXES: [&str; 3] = [".yaml", ".yml", ".json"];
 

@@ -18,10 +18,10 @@ pub mod volumes;
 
 use std::sync::Arc;
 
-use k3sup_rs_ansible::template::{Var, Vars};
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{EmptySource, ManifestSet, NodeMetadata};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::{EmptySource, ManifestSet, NodeMetadata};
+use k3sup_rs_template::{Var, Vars};
 use serde_json::json;
 
 use self::manifests::read_manifests;

@@ -1,7 +1,7 @@
 //! The labels and taints that the inventory gives a node.
 
-use k3sup_rs_ansible::template::{Engine, Vars};
-use k3sup_rs_cluster::protocol::NodeMetadata;
+use k3sup_rs_protocol::NodeMetadata;
+use k3sup_rs_template::{Engine, Vars};
 use serde_json::json;
 
 const LABELS: &str = "{{ [k3sup_role_labels | default([]), node_labels | default([]), \

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_distribution::release::{check_architecture, check_completeness, expand_path};
+use k3sup_rs_template::{Engine, Vars};
 use serde_json::Value as Json;
 
 use super::sources;

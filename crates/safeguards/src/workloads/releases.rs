@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use k3sup_rs_ansible::template::{Engine, Vars};
-use k3sup_rs_cluster::protocol::{ApiBody, HelmRelease, HelmReleaseSet};
 use k3sup_rs_core::vault::is_encrypted;
 use k3sup_rs_kube::manifests::{encode_chart_file, release_digest};
+use k3sup_rs_protocol::{ApiBody, HelmRelease, HelmReleaseSet};
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_template::{Engine, Vars};
 use serde_json::Value as Json;
 
 use super::charts::Chart;
 use super::variables::{omissions, value};
 use super::{helmignore, sources};
-use k3sup_rs_runner::context::RunContext;
 
 /// The limit for the files of a chart. Helm stores them compressed, in a Secret of at most 1 MiB.
 const CHART_BYTES_MAX: u64 = 16 * 1024 * 1024;

@@ -2,13 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::inventory::sops;
-use k3sup_rs_ansible::template::{Engine, RenderedText, Vars, file_error};
 use k3sup_rs_core::fs::expand_home;
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::vault::is_encrypted;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::release::ReleaseDownloader;
+use k3sup_rs_template::{Engine, RenderedText, Vars, file_error, sops};
 
 /// Returns the path for `name`, which is relative to the inventory or else to the working directory.
 pub(super) fn find(

@@ -1,9 +1,8 @@
 //! Reads the list variables, and notices when one may be missing by mistake.
 
-use k3sup_rs_ansible::inventory::variables::intended_setting;
-use k3sup_rs_ansible::inventory::variables::validation_problem;
-use k3sup_rs_ansible::template::{Engine, Vars, detection};
-use k3sup_rs_cluster::protocol::EmptySource;
+use k3sup_rs_inventory::variables::{intended_setting, validation_problem};
+use k3sup_rs_protocol::EmptySource;
+use k3sup_rs_template::{Engine, Vars, detection};
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 
@@ -78,7 +77,7 @@ pub(super) fn omissions(engine: &Engine, servers: &[&Vars], name: &str) -> Vec<E
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_ansible::template::Var;
+    use k3sup_rs_template::Var;
 
     use super::*;
 

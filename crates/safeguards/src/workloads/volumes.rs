@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k3sup_rs_ansible::playbook::Play;
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::release::{DownloadError, ReleaseDownloader};
 use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::{ApiAnswer, ApiQuery, Read, ReadResult};
+use k3sup_rs_runner::waiter::Waiter;
+use k3sup_rs_template::{Engine, Var, Vars};
 use k3sup_rs_volumes::{Config, Request, RestoreOptions, Settings, Volume};
 use serde_json::{Value as Json, json};
 
@@ -21,7 +22,6 @@ use crate::distribution::run_host;
 use crate::observe::ClusterRun as _;
 use crate::transaction::{self, api};
 pub use crate::workloads::files::{destinations, files_for_restic, writes_file};
-use k3sup_rs_runner::waiter::Waiter;
 
 /// Returns the claims in a host's `volume_restore_except`.
 pub fn skipped_claims(vars: &Vars) -> Vec<String> {

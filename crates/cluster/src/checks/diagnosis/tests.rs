@@ -1,13 +1,14 @@
+use k3sup_rs_protocol::health::Aspect;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::view::{ClusterView, DiskView, MemberView, NodeView};
+use k3sup_rs_protocol::{Cgroups, Facts, ProbeOutcome, ServiceFacts};
+
 use super::*;
 use crate::checks::Finding;
 use crate::checks::{
     BalancerInspection, FileFault, FileKind, ProbeObservation, SpaceObservation, preflight,
 };
 use crate::fence::Fence;
-use crate::health::Aspect;
-use crate::layout::Role;
-use crate::protocol::{Cgroups, Facts, ProbeOutcome, ServiceFacts};
-use crate::view::{ClusterView, DiskView, MemberView, NodeView};
 
 const SERVERS: [&str; 3] = ["s1", "s2", "s3"];
 const DAMAGED_LOG: &str = "error: write-ahead log: 1.wal is damaged at byte 0: wrong checksum";
@@ -130,7 +131,7 @@ fn assert_diagnosis(line: &str, command: &str, inject: fn(&mut Cluster)) {
 #[test]
 fn a_node_of_k3s_that_has_lost_its_password_keeps_its_pods() {
     let mut cluster = Cluster::new();
-    cluster.facts.distribution = crate::layout::Distribution::K3s;
+    cluster.facts.distribution = k3sup_rs_protocol::layout::Distribution::K3s;
     cluster.crash(2, "error: Node password rejected, duplicate hostname");
     let action = cluster.problems().remove(0).remedy.to_string();
     assert!(
@@ -366,7 +367,7 @@ fn a_blocked_port_does_not_explain_the_pod_network() {
 #[test]
 fn k3s_servers_without_a_leader_follow_the_server_that_is_down() {
     let mut cluster = Cluster::new();
-    cluster.facts.distribution = crate::layout::Distribution::K3s;
+    cluster.facts.distribution = k3sup_rs_protocol::layout::Distribution::K3s;
     cluster.crash(0, "").service = Some(running());
     cluster.crash(1, "level=fatal msg=\"leaderelection lost for k3s\"");
     cluster.crash(2, "").service = Some(running());
@@ -411,7 +412,7 @@ fn a_slow_api_server_does_not_hide_a_component_that_crashes() {
     assert_diagnosis("s1: containerd keeps crashing: no plugin", "up", |it| {
         let kubernetes = it.views().next().unwrap().kubernetes.get_or_insert_default();
         kubernetes.problem = Some("kube-apiserver is not healthy: no response".to_owned());
-        let component = |name: &str, crashes| crate::view::ComponentView {
+        let component = |name: &str, crashes| k3sup_rs_protocol::view::ComponentView {
             name: name.to_owned(),
             problem: Some("no response".to_owned()),
             crashes,

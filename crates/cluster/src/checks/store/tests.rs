@@ -1,8 +1,9 @@
+use k3sup_rs_protocol::ServiceFacts;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::view::{DiskView, NodeView};
+
 use super::*;
 use crate::checks::counters::Counters;
-use crate::layout::Role;
-use crate::protocol::ServiceFacts;
-use crate::view::{DiskView, NodeView};
 
 const NOW: u64 = 1_800_000_000;
 

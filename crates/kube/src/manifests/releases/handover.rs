@@ -1,7 +1,7 @@
 //! Decides which releases `up` leaves alone: those that are installed once, and those that a tool
 //! has upgraded since their entry last changed.
 
-use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_protocol::ApiError;
 
 use super::history::State;
 use super::{Releases, name_of};

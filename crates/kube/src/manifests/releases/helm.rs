@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use k3sup_rs_cluster::protocol::{ApiError, HELM_WAIT_MS, HelmRelease, HelmReleaseSet};
 use k3sup_rs_core::{fs, yaml};
+use k3sup_rs_protocol::{ApiError, HELM_WAIT_MS, HelmRelease, HelmReleaseSet};
 use rustix::io::{FdFlags, fcntl_setfd};
 use serde_json::Value as Json;
 use tokio::io::AsyncWriteExt as _;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use k3sup_rs_cluster::protocol::{ApiError, HelmRelease};
 use k3sup_rs_core::digest::Sha256;
+use k3sup_rs_protocol::{ApiError, HelmRelease};
 use serde_json::json;
 
 use crate::discovery::ObjectName;

@@ -2,8 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use k3sup_rs_cluster::protocol::HelmRelease;
 use k3sup_rs_core::secret::MASK;
+use k3sup_rs_protocol::HelmRelease;
 use serde_json::Value as Json;
 
 /// The length below which a value would match ordinary words.

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use k3sup_rs_cluster::protocol::{ApiBody, ApiError, ApiVerb, HelmRelease, HelmReleaseSet};
+use k3sup_rs_protocol::{ApiBody, ApiError, ApiVerb, HelmRelease, HelmReleaseSet};
 use serde_json::{Value as Json, json};
 
 use self::helm::Helm;

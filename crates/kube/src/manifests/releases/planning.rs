@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::{
-    ApiError, HelmRelease, ManifestReport, ObjectChange, ObjectChangeKind,
-};
 use k3sup_rs_core::secret::MASK;
+use k3sup_rs_protocol::{ApiError, HelmRelease, ManifestReport, ObjectChange, ObjectChangeKind};
 use serde_json::Value as Json;
 
 use super::helm::{self, Helm};

@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::object_ref::ObjectRef;
+use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use crate::client::retry;

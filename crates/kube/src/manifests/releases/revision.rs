@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use k3sup_rs_cluster::protocol::{ApiError, HelmRelease};
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_protocol::{ApiError, HelmRelease};
 use serde_json::Value as Json;
 
 use super::helm::{Helm, Output, parse};

@@ -4,9 +4,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_cluster::layout::is_skipped_drop_in;
 use k3sup_rs_core::yaml;
 use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value, did_you_mean};
+use k3sup_rs_protocol::layout::is_skipped_drop_in;
 
 use super::schema::{
     FLAGS, K3S_ONLY, NodeCommand, NodeFlag, NodeFlagKind, unsupported_key_message,

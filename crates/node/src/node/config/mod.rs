@@ -23,11 +23,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 pub use etcd::EtcdArgs;
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::API_SERVER_PORT;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml;
+use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
 pub use kubernetes::{ClusterNetwork, KubernetesConfig};
 pub use parse::ServerUrl;
 pub use record::NodeArguments;

@@ -5,8 +5,8 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::PathBuf;
 
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
 
 use super::etcd::EtcdArgs;
 use super::schema::FLAGS;

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use k3sup_rs_cluster::layout::{NODE_ARGUMENTS_FILE, OMITTED_ARGUMENT};
+use k3sup_rs_protocol::layout::{NODE_ARGUMENTS_FILE, OMITTED_ARGUMENT};
 
 use super::schema::{FLAGS, NodeFlagKind};
 use super::source::{ConfigOrigin, ConfigValues};

@@ -209,7 +209,7 @@ fn the_list_of_k3s_flags_is_sorted_and_apart_from_ours() {
 
 #[test]
 fn every_k3s_setting_is_implemented_or_refused_by_name() {
-    use k3sup_rs_cluster::k3s::flags;
+    use k3sup_rs_protocol::k3s::flags;
 
     let is_ours = |name: &str| schema::FLAGS.iter().any(|flag| flag.name == name);
     let is_missing = |name: &&str| !is_ours(name) && !schema::K3S_ONLY.contains(name);

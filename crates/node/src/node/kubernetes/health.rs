@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_cluster::view::{ComponentView, KubernetesView};
+use k3sup_rs_protocol::view::{ComponentView, KubernetesView};
 use tokio::sync::watch;
 
 const STARTING: &str = "it is starting";

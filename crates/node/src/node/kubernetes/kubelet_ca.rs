@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb, KubernetesApi};
 use k3sup_rs_kube::{Client, LocalTransport};
+use k3sup_rs_protocol::{ApiError, ApiVerb, KubernetesApi};
 use serde_json::{Value as Json, json};
 
 use super::control_plane::API_SERVER;

@@ -469,7 +469,7 @@ mod tests {
         for (has_store, crashes) in [(false, 0), (true, 1), (true, 2)] {
             health.set_condition("store", has_store);
             health.set("test", component.run_once(&health, &stop, None).await);
-            let mut view = k3sup_rs_cluster::view::KubernetesView::default();
+            let mut view = k3sup_rs_protocol::view::KubernetesView::default();
             health.report(0, &mut view);
             assert_eq!(view.components[0].crashes, crashes);
             assert_eq!(view.crash_loop().is_some(), crashes == 2);

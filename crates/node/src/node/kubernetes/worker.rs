@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::protocol::KubernetesApi;
 use k3sup_rs_core::pki::KeyPairPem;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_kube::{Client, LocalTransport};
+use k3sup_rs_protocol::KubernetesApi;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 

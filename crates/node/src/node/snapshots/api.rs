@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use k3sup_rs_cluster::snapshots::SnapshotView;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 use k3sup_rs_store::raft::api::RaftStatus;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};

@@ -12,10 +12,10 @@ use std::str::FromStr as _;
 
 use age::secrecy::SecretString;
 use age::{Decryptor, Encryptor, scrypt, x25519};
-use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::fs::{create_private_file, parent, sync_dir};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 

@@ -8,9 +8,10 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use bytes::Bytes;
-use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotName, SnapshotView};
+use k3sup_rs_cluster::snapshots::SnapshotName;
 use k3sup_rs_core::error::chain;
 use k3sup_rs_core::fs::parent;
+use k3sup_rs_protocol::snapshots::{SnapshotFormat, SnapshotView};
 use k3sup_rs_store::raft::snapfile;
 use k3sup_rs_store::store::snapshot::{SnapshotHeader, SnapshotReader, peek};
 use rustix::fs::OFlags;

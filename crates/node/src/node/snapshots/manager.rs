@@ -9,12 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use k3sup_rs_cluster::snapshots::{
-    ServerSnapshotStatus, SnapshotName, SnapshotView, check_base, check_file_name,
-    expired_snapshots,
-};
+use k3sup_rs_cluster::snapshots::{SnapshotName, check_base, check_file_name, expired_snapshots};
 use k3sup_rs_core::error::chain;
 use k3sup_rs_core::fs::{create_private_dir, local_mounts, parent, remove_file, sync_dir};
+use k3sup_rs_protocol::snapshots::{ServerSnapshotStatus, SnapshotView};
 use k3sup_rs_store::raft::api::RaftStatus;
 use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::ClusterId;

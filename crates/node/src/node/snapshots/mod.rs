@@ -21,7 +21,7 @@ mod uploads;
 use std::io::Read as _;
 use std::path::Path;
 
-use k3sup_rs_cluster::snapshots::SnapshotView;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 
 /// The maximum size of a snapshot's metadata file, in bytes.
 const METADATA_BYTES_MAX: u64 = 64 * 1024;

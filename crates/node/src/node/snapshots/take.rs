@@ -5,8 +5,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
+use k3sup_rs_cluster::snapshots::SnapshotName;
 use k3sup_rs_core::fs::{create_private_dir, sync_dir, write_atomic};
+use k3sup_rs_protocol::snapshots::SnapshotView;
 use k3sup_rs_store::raft::snapfile;
 use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::ClusterId;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use k3sup_rs_cluster::snapshots::SnapshotFormat;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::snapshots::SnapshotFormat;
 use k3sup_rs_store::raft::api::RaftStatus;
 use k3sup_rs_store::raft::snapfile;
 use k3sup_rs_store::store::state::State;

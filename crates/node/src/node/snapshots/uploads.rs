@@ -3,8 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
+use k3sup_rs_cluster::snapshots::SnapshotName;
 use k3sup_rs_core::error::chain;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 
 use super::manager::SnapshotManager;
 use super::s3::{Bucket, S3Error};

@@ -168,7 +168,7 @@ async fn status(
     State(context): ContextState,
     Extension(caller): Extension<Caller>,
     Query(query): Query<StatusQuery>,
-) -> JsonResult<k3sup_rs_cluster::view::ClusterView> {
+) -> JsonResult<k3sup_rs_protocol::view::ClusterView> {
     authorize(caller.can_read())?;
     Ok(Json(match query.nodes {
         Some(false) => view::without_nodes(&context).await,
@@ -179,7 +179,7 @@ async fn status(
 async fn members(
     State(context): ContextState,
     Extension(caller): Extension<Caller>,
-) -> JsonResult<Vec<k3sup_rs_cluster::view::MemberView>> {
+) -> JsonResult<Vec<k3sup_rs_protocol::view::MemberView>> {
     authorize(caller.can_read())?;
     Ok(Json(view::members(&context).await))
 }
@@ -187,7 +187,7 @@ async fn members(
 async fn node_list(
     State(context): ContextState,
     Extension(caller): Extension<Caller>,
-) -> JsonResult<Vec<k3sup_rs_cluster::view::NodeView>> {
+) -> JsonResult<Vec<k3sup_rs_protocol::view::NodeView>> {
     authorize(caller.can_read())?;
     Ok(Json(context.records.views(unix_now())))
 }

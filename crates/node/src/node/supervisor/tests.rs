@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderValue;
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::pki::authority::generate_key;
 use k3sup_rs_core::pki::{KeyPairPem, TlsDirectory, Token, TokenError, tls};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::view::ClusterView;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;

@@ -4,10 +4,10 @@
 //! `outcome.reach` is the connector to the hosts of a playbook run.
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 
 use super::{Builtin, key_rotation, rotation_marker};

@@ -1,10 +1,10 @@
 //! The encryption of Secrets on the built-in node, where it is always on.
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_node::node::supervisor::kubernetes_keys::KubernetesKeysStatus;
 use k3sup_rs_runner::reach::InventoryConnector;
 

@@ -1,7 +1,7 @@
 //! Reads the state of servers that run the built-in node.
 
 use async_trait::async_trait;
-use k3sup_rs_cluster::protocol::{MeasureRequest, StoreEndpoint};
+use k3sup_rs_protocol::{MeasureRequest, StoreEndpoint};
 
 use super::Builtin;
 use crate::distribution::inspect::{Inspect, node_address};

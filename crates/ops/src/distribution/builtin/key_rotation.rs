@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_kube::{Client, credentials, escape};
 use k3sup_rs_node::node::supervisor::kubernetes_keys::KubernetesKeysStatus;
+use k3sup_rs_protocol::{ApiError, ApiVerb};
 use k3sup_rs_runner::waiter::Waiter;
 use serde_json::{Value as Json, json};
 

@@ -11,7 +11,7 @@ mod snapshots;
 mod upgrade;
 mod verify;
 
-use k3sup_rs_cluster::snapshots::SnapshotFormat;
+use k3sup_rs_protocol::snapshots::SnapshotFormat;
 
 use super::{Descriptor, Distribution};
 

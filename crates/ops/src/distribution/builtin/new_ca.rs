@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::token::ca_hash;
 use k3sup_rs_kube::Client;
+use k3sup_rs_protocol::ApiError;
 use k3sup_rs_runner::waiter::Waiter;
 use serde_json::{Value as Json, json};
 

@@ -5,14 +5,14 @@
 //! has moved to such a directory.
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::inventory::has_extra;
 use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, backup_dir_name};
-use k3sup_rs_cluster::protocol::{ApiAction, Change, CommandSpec, Read};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::TlsDirectory;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::has_extra;
+use k3sup_rs_protocol::{ApiAction, Change, CommandSpec, Read};
 
 use super::{Builtin, new_ca};
 use crate::distribution::restore::{RestoreChecks, RestoreState, RestoreSteps};

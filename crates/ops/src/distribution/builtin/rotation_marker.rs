@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_cluster::protocol::{Change, FileContent};
+use k3sup_rs_inventory::Host;
+use k3sup_rs_protocol::{Change, FileContent};
 
 use crate::certificate::{self, RotationScope};
 use crate::client::{ClientResult, HostClient, put_private_file};

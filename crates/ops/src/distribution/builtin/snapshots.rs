@@ -1,7 +1,7 @@
 //! Snapshots of the built-in node.
 
-use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 use k3sup_rs_cluster::snapshots::schedule::Schedule;
+use k3sup_rs_protocol::{Change, CommandSpec};
 use k3sup_rs_safeguards::NodeLocation;
 
 use super::Builtin;

@@ -3,13 +3,12 @@
 use std::path::Path;
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::inventory::{Inventory, has_extra};
 use k3sup_rs_builtin::current_release_path;
-use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::release::program_version;
-use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_inventory::{Inventory, NodeSettings, has_extra};
+use k3sup_rs_protocol::layout::Layout;
 
 use super::Builtin;
 use crate::client::{ClientResult, HostClient};
@@ -139,7 +138,7 @@ fn select_binary(inventory: &mut Inventory, to: &str) -> Result<String, Failure>
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_ansible::inventory::InventoryRequest;
+    use k3sup_rs_inventory::InventoryRequest;
 
     use super::*;
 

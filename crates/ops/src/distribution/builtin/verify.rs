@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::safety::node_of;
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::CLIENT_PORT;
 use k3sup_rs_distribution::settings::{configured_server_address, server_url};
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::view::ClusterView;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_store::rpc::client::{Client, TlsFiles, connect};
 use k3sup_rs_store::rpc::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, StatusRequest,
 };
+use k3sup_rs_template::Engine;
 use tokio::time::timeout;
 
 use super::Builtin;

@@ -3,11 +3,11 @@
 //! `outcome.reach` is the connector to the hosts of a playbook run.
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::k3s::token::check_new;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_runner::RunSummary;
 use serde_json::json;
 

@@ -1,12 +1,12 @@
 //! The encryption of Secrets, as `k3s secrets-encrypt` reports it.
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::protocol::CommandSpec;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_k3s::k3s_supervisor;
+use k3sup_rs_protocol::CommandSpec;
 use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_template::Engine;
 
 use super::K3s;
 use crate::client::{ClientError, ErrorCause, HostClient};

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::protocol::{MeasureRequest, StoreEndpoint};
-use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
-use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::snapshots::ServerSnapshotStatus;
+use k3sup_rs_protocol::view::ClusterView;
+use k3sup_rs_protocol::{MeasureRequest, StoreEndpoint};
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::K3s;

@@ -9,7 +9,7 @@ mod templates;
 mod upgrade;
 mod verify;
 
-use k3sup_rs_cluster::snapshots::SnapshotFormat;
+use k3sup_rs_protocol::snapshots::SnapshotFormat;
 
 use super::{Descriptor, Distribution};
 

@@ -1,8 +1,8 @@
 //! Snapshots of K3s.
 
-use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::snapshots::endpoint::host_and_port;
 use k3sup_rs_cluster::snapshots::schedule::check_k3s_schedule;
+use k3sup_rs_protocol::Change;
 use k3sup_rs_safeguards::NodeLocation;
 
 use super::K3s;

@@ -1,9 +1,9 @@
 //! The templates of K3s.
 
-use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_distribution::network::NodeNetwork;
+use k3sup_rs_inventory::Host;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_template::Engine;
 
 use super::K3s;
 use crate::distribution::templates::Templates;

@@ -3,16 +3,16 @@
 use std::path::Path;
 
 use async_trait::async_trait;
-use k3sup_rs_ansible::inventory::{Inventory, has_extra};
-use k3sup_rs_ansible::template::{Engine, TemplateError, Var};
-use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_cluster::protocol::{CommandSpec, HostErrorKind};
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::{Inventory, has_extra};
 use k3sup_rs_k3s::{PinnedK3s, pinned_k3s, resolve_k3s_channel};
+use k3sup_rs_protocol::layout::Layout;
+use k3sup_rs_protocol::{CommandSpec, HostErrorKind};
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_safeguards::k3s_versions;
+use k3sup_rs_template::{Engine, TemplateError, Var};
 use serde_json::Value as Json;
 
 use super::K3s;

@@ -7,11 +7,11 @@ mod execution;
 mod search;
 mod volumes;
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_backup::namespace::{self, Action, Plan, Scope};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_kube::Client;
 
 use crate::context::Context;

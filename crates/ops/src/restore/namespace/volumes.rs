@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_backup::namespace::Scope;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_kube::Client;
 use k3sup_rs_node::node::snapshots::api::rfc3339;
 use k3sup_rs_volumes::Volume;

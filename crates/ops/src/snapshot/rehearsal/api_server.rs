@@ -4,15 +4,15 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_backup::Contents;
-use k3sup_rs_cluster::protocol::KubernetesApi;
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_distribution::release::{ReleaseDownloader, expand_path};
+use k3sup_rs_inventory::Inventory;
 use k3sup_rs_kube::{Client, LocalTransport};
+use k3sup_rs_protocol::KubernetesApi;
+use k3sup_rs_template::Engine;
 use serde_json::{Value as Json, json};
 use tokio::process::{Child, Command};
 

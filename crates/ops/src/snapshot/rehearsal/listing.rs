@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use k3sup_rs_backup::{Contents, Kind, StoredObject};
-use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_kube::discovery::{Discovery, ObjectName, version_path};
 use k3sup_rs_kube::{Client, escape};
+use k3sup_rs_protocol::ApiError;
 use serde::{Deserialize, Serialize};
 
 use super::RehearsalReport;

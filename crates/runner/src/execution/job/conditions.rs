@@ -1,7 +1,7 @@
 //! Makes the changes of an item conditional on the reads from which they were planned.
 
 use k3sup_rs_ansible::modules::{self, HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError};
-use k3sup_rs_cluster::protocol::{
+use k3sup_rs_protocol::{
     Change, ChangeResult, EditBase, HostError, Read, ReadResult, TaskConditions,
 };
 
@@ -74,7 +74,7 @@ impl ItemConditions {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::ServiceFacts;
+    use k3sup_rs_protocol::ServiceFacts;
     use serde_json::json;
 
     use super::*;

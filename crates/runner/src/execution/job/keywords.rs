@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use k3sup_rs_ansible::plan::keywords::{eval_keyword, eval_seconds};
 use k3sup_rs_ansible::playbook::{Inherited, Setting, Task};
-use k3sup_rs_ansible::template::{Engine, OMIT, TemplateError, Vars, plain_text};
+use k3sup_rs_template::{Engine, OMIT, TemplateError, Vars, plain_text};
 use serde_json::Value as Json;
 
 /// The number of retries for `until` if `retries` is omitted.

@@ -5,7 +5,7 @@ use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::plan::{self, keywords};
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::playbook::{Inherited, VarLayer};
-use k3sup_rs_ansible::template::{TemplateError, Vars};
+use k3sup_rs_template::{TemplateError, Vars};
 
 use super::{EvaluatedKeywords, ItemOutcome, ItemStage, Job, JobItem, TaskContext};
 use crate::execution::items::{LoopCursor, LoopIteration, loop_iterations, render_label};

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use k3sup_rs_ansible::modules::{Wait, WaitCondition};
 use k3sup_rs_ansible::plan::{PlannedTask, conditions};
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::template::TemplateError;
-use k3sup_rs_cluster::protocol::{Change, HostErrorKind};
+use k3sup_rs_protocol::{Change, HostErrorKind};
 use k3sup_rs_ssh::RemoteError;
+use k3sup_rs_template::TemplateError;
 use serde_json::Value as Json;
 
 use super::outcome::outcome_from_results;

@@ -4,8 +4,8 @@ use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::plan::{PlannedTask, is_restricted_variable};
 use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::protocol::{ChangeResult, HostError, HostErrorKind};
+use k3sup_rs_protocol::{ChangeResult, HostError, HostErrorKind};
+use k3sup_rs_template::Var;
 use serde_json::{Value as Json, json};
 
 use super::time_limits::{JOB_ID, record_timeout};

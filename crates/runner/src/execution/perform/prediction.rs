@@ -2,7 +2,7 @@
 
 use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::plan::PlannedTask;
-use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_protocol::Change;
 
 use super::ItemRunner;
 use super::outcome::{outcome_from_plan, planned_facts};

@@ -4,7 +4,7 @@
 //! with later tasks, so it runs at once, and its result is kept for `async_status`.
 
 use k3sup_rs_ansible::modules::{ModuleInput, ModulePlan, in_background};
-use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_protocol::Change;
 use serde_json::{Map, Value as Json, json};
 
 use crate::context::RunContext;

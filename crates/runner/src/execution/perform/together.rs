@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_cluster::protocol::{ChangeResult, HostError};
+use k3sup_rs_protocol::{ChangeResult, HostError};
 
 use super::ItemRunner;
 use super::outcome::outcome_from_results;

@@ -4,8 +4,8 @@
 use k3sup_rs_ansible::plan::keywords::{mentions_variable, uses_variable};
 use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::template::{Reference, Var, Vars};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_template::{Reference, Var, Vars};
 
 use super::JobPhase;
 use crate::execution::items::LoopCursor;

@@ -15,7 +15,7 @@ use k3sup_rs_ansible::playbook::Setting;
 use k3sup_rs_ansible::playbook::program::{
     FailureOutcome, HostFlow, PlayProgram, ProgramStep, TaskStep,
 };
-use k3sup_rs_ansible::template::Var;
+use k3sup_rs_template::Var;
 
 use crate::event::Status;
 use crate::execution::items::render_label;

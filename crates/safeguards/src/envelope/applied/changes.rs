@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_ansible::inventory::variables::{InputKind, describe_setting};
-use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_cluster::change_plan::SettingChange;
+use k3sup_rs_inventory::variables::{InputKind, describe_setting};
+use k3sup_rs_protocol::layout::Distribution;
 
 use super::{AppliedRecord, Input};
-use k3sup_rs_cluster::change_plan::SettingChange;
 
 /// A name whose value differs between two records.
 pub(super) struct InputChange<'a> {

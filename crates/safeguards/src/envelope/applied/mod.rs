@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) use changes::Difference;
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use k3sup_rs_ansible::inventory::variables::{InputKind, InventoryInput};
 use k3sup_rs_core::secret::MASK;
+use k3sup_rs_inventory::variables::{InputKind, InventoryInput};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 pub(super) use slips::{SlipSearch, Target, mistake};

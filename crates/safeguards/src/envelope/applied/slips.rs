@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_ansible::inventory::variables::{
-    InputKind, describe_setting, ignoring_cause, intended_setting, intended_value,
-};
-use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_core::yaml::did_you_mean;
-
-use super::{Difference, Input};
 use k3sup_rs_cluster::change_plan::list;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::risk::Risk;
+use k3sup_rs_core::yaml::did_you_mean;
+use k3sup_rs_inventory::variables::{
+    InputKind, describe_setting, ignoring_cause, intended_setting, intended_value,
+};
+use k3sup_rs_protocol::layout::Distribution;
+
+use super::{Difference, Input};
 
 const CHECK_SPELLING: &str = "check the spelling and the indentation";
 const SUPPLY_VALUE: &str = "supply the value or, if it is no longer needed, delete the lookup";

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::health::Rollout;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_kube::rollouts::PACKAGED_DNS;
+use k3sup_rs_protocol::health::Rollout;
 
 /// Splits `Kind namespace/name` into its three parts.
 fn split(object: &str) -> (&str, &str, &str) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::{Rollout, RolloutState};
+use k3sup_rs_protocol::health::{Rollout, RolloutState};
 
 /// The time for which new pods must stay ready. One without a probe is ready as soon as it starts.
 const SETTLING_TIME: Duration = Duration::from_secs(5);

@@ -5,9 +5,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::{Applications, Rollout, RolloutState, WorkloadState};
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiError};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_kube::manifests::rollout_entries;
@@ -15,6 +12,12 @@ use k3sup_rs_kube::rollouts::{
     PACKAGED_DNS, failure_entry, parse_port_entry, port_entry, qualify, replacement_note,
     stranded_entry, subjects,
 };
+use k3sup_rs_protocol::health::{Applications, Rollout, RolloutState, WorkloadState};
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::{ApiAction, ApiAnswer, ApiError};
+use k3sup_rs_runner::event::Event;
+use k3sup_rs_runner::hosts::fleet::FleetHost;
+use k3sup_rs_runner::waiter::Waiter;
 
 use super::course::{Course, problem};
 use super::{advice, conclusion, count, describe_applications, dns, stale_addresses};
@@ -25,9 +28,6 @@ use crate::phases::repair::was_broken;
 use crate::transaction::{
     Comparison, POLL_INTERVAL, api, compare, ports, report_losses, report_unknown,
 };
-use k3sup_rs_runner::event::Event;
-use k3sup_rs_runner::hosts::fleet::FleetHost;
-use k3sup_rs_runner::waiter::Waiter;
 
 /// The rollouts for which a run answers.
 struct Scope {

@@ -1,8 +1,8 @@
 //! The part of a goal that concerns the cluster's DNS, without which hardly any application works.
 
-use k3sup_rs_cluster::health::{Applications, WorkloadState};
-use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_inventory::NodeSettings;
+use k3sup_rs_protocol::health::{Applications, WorkloadState};
+use k3sup_rs_protocol::layout::Distribution;
 
 use super::deployed::server_settings;
 use crate::Run;

@@ -17,11 +17,11 @@ pub(super) mod stale_addresses;
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::health::Applications;
+use k3sup_rs_cluster::change_plan::list;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::health::Applications;
 
 use crate::observe::ClusterRun as _;
-use k3sup_rs_cluster::change_plan::list;
 
 /// What must be true of the cluster when a command succeeds. Except with [`Self::Own`], every node
 /// that the command covers must also be ready if it was before.
@@ -114,7 +114,7 @@ fn conclusion(run: &crate::Run<'_>, parts: impl IntoIterator<Item = Option<Strin
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::health::{NodeState, WorkloadCause, WorkloadState};
+    use k3sup_rs_protocol::health::{NodeState, WorkloadCause, WorkloadState};
 
     use super::*;
 

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::{Applications, WorkloadCause, WorkloadState};
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{ApiError, HttpRequest, Read, ReadResult};
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_protocol::health::{Applications, WorkloadCause, WorkloadState};
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::view::ClusterView;
+use k3sup_rs_protocol::{ApiError, HttpRequest, Read, ReadResult};
+use k3sup_rs_runner::waiter::Waiter;
 
 use super::outcome::{Outcome, discount_absent, mark_unready, nodes};
 use super::{Expectation, Goal, conclusion, describe_applications, dns, stale_addresses};
@@ -16,7 +17,6 @@ use crate::envelope::Envelope;
 use crate::envelope::recording::now_unix_s;
 use crate::observe::ClusterRun as _;
 use crate::transaction::{api, keeps_changes, ports, workload_timeout};
-use k3sup_rs_runner::waiter::Waiter;
 
 /// The time in which the goal must show after the command's last step.
 const TIMEOUT: Duration = Duration::from_secs(120);

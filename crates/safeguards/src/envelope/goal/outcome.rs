@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_cluster::health::{NodeState, WorkloadCause, WorkloadState};
+use k3sup_rs_cluster::change_plan::list;
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_cluster::split_brain::best_view;
-use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_protocol::health::{NodeState, WorkloadCause, WorkloadState};
+use k3sup_rs_protocol::view::ClusterView;
 
 use super::{Expectation, Goal, count};
-use k3sup_rs_cluster::change_plan::list;
 
 /// What the cluster says about one node.
 #[derive(Clone, Debug, Default)]

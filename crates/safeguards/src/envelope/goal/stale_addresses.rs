@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_cluster::health::{Applications, StalePod};
-use k3sup_rs_cluster::protocol::{ApiAction, Maintenance};
+use k3sup_rs_cluster::change_plan::{ChangePlan, list};
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_protocol::health::{Applications, StalePod};
+use k3sup_rs_protocol::{ApiAction, Maintenance};
+use k3sup_rs_runner::event::{Event, Status};
 
 use crate::Run;
 use crate::health::has_custom_network;
 use crate::transaction::{api, drains};
-use k3sup_rs_cluster::change_plan::{ChangePlan, list};
-use k3sup_rs_runner::event::{Event, Status};
 
 /// A host of the run with such pods.
 pub(super) struct Target<'a> {

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use k3sup_rs_cluster::addresses::{address_of_url, first_address};
-use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::addresses::address_of_url;
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::split_brain::best_view;
-use k3sup_rs_cluster::view::{ClusterView, MemberView};
 use k3sup_rs_core::quorum::quorum;
+use k3sup_rs_protocol::installed_node::first_address;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::view::{ClusterView, MemberView};
 
 use super::{ClusterIdentity, Comparison, Discrepancy, DiscrepancyKind, Evidence, HostEvidence};
 

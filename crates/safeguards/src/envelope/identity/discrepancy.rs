@@ -3,9 +3,9 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Check, Problem, Severity, Subject};
+use k3sup_rs_protocol::layout::Role;
 
 /// The situation that a [`Discrepancy`] names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

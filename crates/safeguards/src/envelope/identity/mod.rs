@@ -9,8 +9,8 @@ mod discrepancy;
 pub(super) use compare::compare;
 pub(crate) use discrepancy::{Discrepancy, DiscrepancyKind};
 use k3sup_rs_cluster::addresses::NodeAddresses;
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::view::ClusterView;
 use serde::{Deserialize, Serialize};
 
 /// A cluster. Its CA and its store's ID change in rotations and restores, so neither identifies it.

@@ -1,9 +1,9 @@
 //! Every cluster variable with every kind of slip, and with a deliberate removal.
 
-use k3sup_rs_ansible::inventory::variables::{
+use k3sup_rs_inventory::variables::{
     InputKind, SchemaSubject, describe_setting, json_schema, read_inputs,
 };
-use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_template::Engine;
 
 use super::*;
 

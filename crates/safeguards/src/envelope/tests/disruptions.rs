@@ -1,6 +1,6 @@
 //! Tests of the driver: every kind of disruption meets every fault, on both distributions.
 
-use k3sup_rs_cluster::protocol::{Nic, NicAddress};
+use k3sup_rs_protocol::{Nic, NicAddress};
 
 use super::transactions::{SETTING, serving};
 use super::*;
@@ -288,7 +288,7 @@ fn storage_divides_a_batch_and_holds_back_a_removal() {
     let result = project.supervise(spec, async |project, envelope, _| {
         let mut job = project.job(envelope, "remove.yml");
         for name in ["leaving_node", "leaving_host"] {
-            let value = k3sup_rs_ansible::template::Var::Plain("a1".into());
+            let value = k3sup_rs_template::Var::Plain("a1".into());
             Arc::make_mut(&mut job.fleet.extra).insert(name.to_owned(), value);
         }
         let step = Some(Participation::Step(envelope));
@@ -455,7 +455,7 @@ fn the_only_server_is_judged_through_its_own_api_after_its_repair() {
     let mut run = crate::policy::new_run(project.job(&envelope, "site.yml"), &mut events).unwrap();
     block_on(observation::observe(&mut run, observation::Depth::Nodes));
     project.world().host("s1").running = true;
-    let query = k3sup_rs_cluster::protocol::ApiQuery::Workloads;
+    let query = k3sup_rs_protocol::ApiQuery::Workloads;
     assert!(block_on(crate::transaction::api::ask(&mut run, query)).is_ok());
     drop(run);
     assert!(project.succeeds());

@@ -16,19 +16,19 @@ use std::cell::Cell;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::{ExtraVars, InventoryRequest};
-use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::error::ExitCode;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault::Vault;
+use k3sup_rs_inventory::{ExtraVars, InventoryRequest};
+use k3sup_rs_protocol::layout::{Distribution, Role};
+use k3sup_rs_runner::control::ControlMachine;
+use k3sup_rs_runner::event::{Event, Status};
+use k3sup_rs_runner::{Library, Options, reach};
 
 use super::*;
 use crate::distribution::BUILT_INS;
 use crate::fake::{FakeConnector, FakeWorld};
 use crate::tests::block_on;
-use k3sup_rs_runner::control::ControlMachine;
-use k3sup_rs_runner::event::{Event, Status};
-use k3sup_rs_runner::{Library, Options, reach};
 
 const DISTRIBUTIONS: [Distribution; 2] = [Distribution::Embedded, Distribution::K3s];
 

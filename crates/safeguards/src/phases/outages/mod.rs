@@ -10,10 +10,14 @@ use std::time::Duration;
 pub use decision::Requirement;
 use futures::future::LocalBoxFuture;
 use k3sup_rs_cluster::addresses::ObstacleKind;
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{ProbeOutcome, Read, ReadResult, ServiceFacts};
-use k3sup_rs_cluster::view::Datastore;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_protocol::layout::Role;
+use k3sup_rs_protocol::view::Datastore;
+use k3sup_rs_protocol::{ProbeOutcome, Read, ReadResult, ServiceFacts};
+use k3sup_rs_runner::Job;
+use k3sup_rs_runner::event::EventSink;
+use k3sup_rs_runner::execution::wait::pause;
+use k3sup_rs_runner::hosts::host::HostRun;
 
 use self::decision::{Cause, Node, run_up};
 use super::addresses::addresses_of;
@@ -26,10 +30,6 @@ use crate::node::node_service;
 use crate::node::readiness::CrashCounter;
 use crate::observe::ClusterRun as _;
 use crate::policy::new_run;
-use k3sup_rs_runner::Job;
-use k3sup_rs_runner::event::EventSink;
-use k3sup_rs_runner::execution::wait::pause;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -1,7 +1,7 @@
 //! Decides whether a node is broken, and how and when `up` repairs it. Performs no I/O.
 
-use k3sup_rs_cluster::protocol::ServiceFacts;
-use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_protocol::ServiceFacts;
+use k3sup_rs_protocol::view::ClusterView;
 use serde::Serialize;
 
 /// The seconds for which a running node may fail to respond because its host is busy.

@@ -9,15 +9,17 @@ pub(crate) mod process;
 use std::sync::Arc;
 
 use k3sup_rs_ansible::playbook::Play;
-use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::bootstrap::{Action, Step};
-use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{Read, ReadResult, ServiceFacts};
 use k3sup_rs_cluster::rolling::ServerCondition;
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_cluster::safety::node_of;
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::version::current_version;
+use k3sup_rs_protocol::layout::{Layout, Role};
+use k3sup_rs_protocol::view::ClusterView;
+use k3sup_rs_protocol::{Read, ReadResult, ServiceFacts};
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_runner::hosts::host::HostRun;
+use k3sup_rs_template::Var;
 use serde_json::json;
 
 use self::decision::{NodeObservation, NodeRepair, Outage, ProcessState, StoreState};
@@ -27,8 +29,6 @@ use crate::Run;
 use crate::address::NodeLocation;
 use crate::cluster::ClusterState;
 use crate::node::state_of;
-use k3sup_rs_runner::context::RunContext;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 const PLAN_VARIABLE: &str = "k3sup_repairs";
 

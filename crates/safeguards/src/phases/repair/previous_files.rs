@@ -3,18 +3,18 @@
 //! A task that requests a restart saves each file in the request that changes it. The copies and
 //! their index are on the host, so the run after a killed one can still roll back.
 
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_cluster::protocol::{Change, FileContent, HostError, PathKind, Read, ReadResult};
+use k3sup_rs_protocol::layout::Layout;
+use k3sup_rs_protocol::{Change, FileContent, HostError, PathKind, Read, ReadResult};
+use k3sup_rs_runner::context::RunContext;
+use k3sup_rs_runner::execution::pending;
+use k3sup_rs_runner::hosts::host::HostRun;
 use k3sup_rs_ssh::RemoteError;
+use k3sup_rs_template::Var;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::node::NodeState;
 use crate::node::state_of;
-use k3sup_rs_runner::context::RunContext;
-use k3sup_rs_runner::execution::pending;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 /// The notification with which a task requests a restart.
 pub(crate) const RESTART: &str = "restart the node";
@@ -303,7 +303,7 @@ pub(crate) async fn reload(
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::layout::{Distribution, Role};
+    use k3sup_rs_protocol::layout::{Distribution, Role};
 
     use super::*;
 

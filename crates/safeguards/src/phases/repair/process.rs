@@ -1,10 +1,10 @@
 //! Observes the process and the binary of a node's service.
 
-use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_cluster::rolling::skew::Version;
+use k3sup_rs_protocol::{CommandSpec, Read, ReadResult};
+use k3sup_rs_runner::hosts::host::HostRun;
 
 use super::decision::ProcessState;
-use k3sup_rs_runner::hosts::host::HostRun;
 
 const COMMAND_TIMEOUT_MS: u64 = 30_000;
 

@@ -1,6 +1,6 @@
 //! Puts awkward text into each variable of each built-in template, past the inventory's validation.
 
-use k3sup_rs_cluster::layout::{Distribution, Layout};
+use k3sup_rs_protocol::layout::{Distribution, Layout};
 use serde_json::{Value as Json, json};
 
 use super::*;

@@ -1,11 +1,11 @@
 //! The decisions of the K3s playbooks: who creates the cluster, the order of restarts, and refusals.
 
-use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_core::error::ExitCode;
+use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_template::Var;
 use serde_json::{Value as Json, json};
 
 use super::*;
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_core::error::ExitCode;
 
 const VERSION: &str = "v1.35.6+k3s1";
 

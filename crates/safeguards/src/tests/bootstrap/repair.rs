@@ -1,8 +1,9 @@
 //! Tests that `up` repairs broken nodes first, and rolls back settings that stop a node.
 
-use super::*;
-use k3sup_rs_ansible::template::Var;
+use k3sup_rs_template::Var;
 use serde_json::json;
+
+use super::*;
 
 fn running(servers: usize, agents: usize) -> TestCluster {
     let mut stage = TestCluster::new(servers, agents);

@@ -17,7 +17,8 @@ use bytes::Bytes;
 pub use error::S3Error;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, TryStreamExt as _};
-use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
+use k3sup_rs_cluster::snapshots::SnapshotName;
+use k3sup_rs_protocol::snapshots::SnapshotView;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
 use object_store::{

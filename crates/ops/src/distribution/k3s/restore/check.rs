@@ -4,16 +4,16 @@
 //! To fence a server is to keep its K3s service from starting during the restore. `is_own` is set
 //! for a K3s that k3sup-rs installed.
 
-use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::restore::RestoreServerState;
-use k3sup_rs_cluster::view::Datastore;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::network::NodeNetwork;
+use k3sup_rs_protocol::k3s::installed::K3sInstallation;
+use k3sup_rs_protocol::view::Datastore;
 use k3sup_rs_safeguards::{RestartKind, require_files};
+use k3sup_rs_template::Engine;
 
 use crate::Context;
 use crate::observer::Discard;

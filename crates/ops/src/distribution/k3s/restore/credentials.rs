@@ -9,11 +9,11 @@
 //! is set for a K3s that k3sup-rs installed.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::k3s::installed::{K3sInstallation, without_flags};
-use k3sup_rs_cluster::protocol::{Change, FileContent};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_protocol::k3s::installed::{K3sInstallation, without_flags};
+use k3sup_rs_protocol::{Change, FileContent};
 
 use crate::client::{make_directory, put_file, put_private_file};
 use crate::restore::server::RestoreServer;

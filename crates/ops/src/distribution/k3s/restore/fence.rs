@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceStage};
-use k3sup_rs_cluster::protocol::{Change, FileContent};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_protocol::{Change, FileContent};
 
 use crate::client::{make_directory, put_file};
 use crate::restore::server::RestoreServer;

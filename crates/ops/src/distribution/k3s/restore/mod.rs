@@ -17,13 +17,13 @@ mod versions;
 use async_trait::async_trait;
 use credentials::backup_directory;
 use futures::future::{Either, select};
-use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::fence::{Fence, FenceOperation, backup_dir_name};
-use k3sup_rs_cluster::protocol::{Change, Read};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState, cluster_of_k3s};
-use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotView};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_protocol::snapshots::{SnapshotFormat, SnapshotView};
+use k3sup_rs_protocol::{Change, Read};
 use k3sup_rs_safeguards::NodeLocation;
+use k3sup_rs_template::{Engine, Vars};
 use peer_url::PeerUrlUpdate;
 use versions::version_variables;
 

@@ -1,8 +1,8 @@
 //! Node records that a restored K3s cluster must not keep.
 
-use k3sup_rs_cluster::protocol::{ApiAction, Change, CommandSpec};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_kube::escape;
+use k3sup_rs_protocol::{ApiAction, Change, CommandSpec};
 
 use super::shell::COMMAND_MS;
 use crate::restore::server::RestoreServer;

@@ -4,13 +4,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use k3sup_rs_cluster::fence::{FenceOperation, backup_dir_name};
-use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::limits::PEER_PORT;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::settings::server_url;
+use k3sup_rs_protocol::Change;
 
 use crate::client::HostClient;
 use crate::restore::check::UNTOUCHED;

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use k3sup_rs_cluster::fence::{FenceOperation, K3S_RESET_MARKER_PATH, K3sMark, backup_dir_name};
 use k3sup_rs_cluster::k3s::diagnose::{diagnose, log_excerpt};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, FileContent};
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_k3s::PinnedK3s;
 use k3sup_rs_k3s::reset::{ResetCommand, ResetToken};
+use k3sup_rs_protocol::{Change, CommandSpec, FileContent};
 
 use super::versions::{inventory_version, version_variables};
 use crate::client::{make_directory, put_private_file};

@@ -1,7 +1,7 @@
 //! Runs the short commands of a restore on a K3s server.
 
-use k3sup_rs_cluster::protocol::CommandSpec;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_protocol::CommandSpec;
 
 use crate::restore::server::RestoreServer;
 

@@ -4,13 +4,13 @@
 //! The version that wrote the old data is in the `k3s` field of the fence, the record of a restore
 //! that each server keeps.
 
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_cluster::rolling::skew::takeover_refusal;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_k3s::{PinnedK3s, pinned_k3s};
+use k3sup_rs_template::Engine;
 use serde_json::{Value as Json, json};
 
 use crate::restore::check::UNTOUCHED;
@@ -33,7 +33,7 @@ pub(super) fn inventory_version(job: &RestoreJob<'_>, name: &str) -> Result<Pinn
 pub(super) fn version_variables(version: String) -> String {
     let vars = json!({ "k3s_version": Json::String(version), "k3s_channel": null });
     // The version comes from a snapshot, and extra variables are templates.
-    k3sup_rs_ansible::template::with_templates_disabled(vars).to_string()
+    k3sup_rs_template::with_templates_disabled(vars).to_string()
 }
 
 /// Checks that no server's K3s is older than `snapshot`, the version that created the snapshot.

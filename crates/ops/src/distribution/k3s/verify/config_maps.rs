@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_kube::{Client, DirectConnection, retry};
+use k3sup_rs_protocol::{ApiError, ApiVerb};
 use serde_json::{Value as Json, json};
 
 use crate::distribution::verify::{StoreClient, StoreError};

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_inventory::Inventory;
+use k3sup_rs_protocol::Read;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::client::ClientResult;

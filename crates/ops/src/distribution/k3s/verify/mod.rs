@@ -7,15 +7,15 @@ mod members;
 use async_trait::async_trait;
 use config_maps::{ConfigMaps, NAMESPACE};
 use futures::future::BoxFuture;
-use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_distribution::settings::{configured_server_address, server_url};
+use k3sup_rs_inventory::{Host, Inventory};
+use k3sup_rs_protocol::view::ClusterView;
 use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_template::Engine;
 use serde_json::Value as Json;
 
 use super::K3s;
@@ -134,7 +134,7 @@ impl Workload for ApiWorkload {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::view::NodeView;
+    use k3sup_rs_protocol::view::NodeView;
 
     use super::*;
     use crate::testing::inventory_of;
