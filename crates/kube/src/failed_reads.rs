@@ -38,7 +38,7 @@ impl Objects {
         fn merge(target: &mut Json, fields: &Json) {
             match fields.as_object().filter(|_| target.is_object()) {
                 Some(fields) => {
-                    fields.iter().for_each(|(key, value)| merge(&mut target[key], value))
+                    fields.iter().for_each(|(key, value)| merge(&mut target[key], value));
                 }
                 None => target.clone_from(fields),
             }

@@ -29,6 +29,7 @@ use crate::envelope::{self, Envelope, Participation};
 use crate::node::{self, NodeHooks};
 use crate::phases::{self, repair};
 use crate::preview::config_check::HostFiles;
+use crate::survey::report_unknown_state;
 use crate::token::{TokenPolicy, use_token};
 use crate::transaction::{self, Transactions};
 use crate::workloads::volumes::prepare_late_restores;
@@ -169,7 +170,9 @@ impl<'a> Hooks<'a> for Policy<'a> {
 
     async fn before_plays(run: &mut Run<'a>, playbook: &Playbook) -> Result<(), Failure> {
         let phases = phases::start(run, playbook, run.policy.listed_phases).await;
-        Box::pin(envelope::before_plays(run, playbook, phases)).await
+        let result = Box::pin(envelope::before_plays(run, playbook, phases)).await;
+        report_unknown_state(run);
+        result
     }
 
     async fn before_play(run: &mut Run<'a>, play: &Play) -> Result<(), Failure> {
@@ -279,6 +282,8 @@ impl<'a> Hooks<'a> for Policy<'a> {
         {
             hint.push_str("; until then, a node may stay cordoned, and its `after` hook pending");
         }
-        Box::pin(envelope::after_plays(run, plays)).await
+        let result = Box::pin(envelope::after_plays(run, plays)).await;
+        report_unknown_state(run);
+        result
     }
 }

@@ -9,7 +9,6 @@ use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_cluster::checks;
 use k3sup_rs_cluster::checks::ClusterFacts;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::problem::{Check, Problem, Severity, Subject};
 use k3sup_rs_inventory::Inventory;
 use k3sup_rs_protocol::layout::Role;
@@ -97,6 +96,7 @@ pub async fn examine(
         }
     };
     findings.extend(predict_refusals(&mut run, inventory, purpose).await);
+    crate::survey::report_unknown_state(&mut run);
     let is_within_limit = |name: &str| run.limit.contains(name);
     findings.retain(|finding| finding.host().is_none_or(is_within_limit));
     // The other checks take the inventory at its word, so their advice could do harm.

@@ -156,10 +156,23 @@ pub async fn connect(
     options: &ConnectOptions,
     progress: ProgressFn<'_>,
 ) -> Result<Box<dyn Session>, RemoteError> {
-    connect_by(target, &Route::default(), &BecomeCommand::default(), options, progress).await
+    connect_with(target, &BecomeCommand::default(), options, progress).await
 }
 
-/// Like [`connect`], with the `route` to an SSH target and a custom `command` for privilege escalation.
+/// Like [`connect`], with a custom `command` for privilege escalation.
+///
+/// # Errors
+/// Can return any kind of [`RemoteError`]. Nothing is retried.
+pub async fn connect_with(
+    target: &Target,
+    command: &BecomeCommand,
+    options: &ConnectOptions,
+    progress: ProgressFn<'_>,
+) -> Result<Box<dyn Session>, RemoteError> {
+    connect_by(target, &Route::default(), command, options, progress).await
+}
+
+/// Like [`connect_with`], with the `route` to an SSH target.
 ///
 /// # Errors
 /// Can return any kind of [`RemoteError`]. Nothing is retried.

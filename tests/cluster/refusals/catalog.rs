@@ -122,7 +122,7 @@ pub(super) const OUTAGES: &[Refusal] = &[
         by_hand: None,
     },
     Refusal {
-        source: "safeguards/src/phases/outages/files.rs",
+        source: "safeguards/src/rules/start_files.rs",
         provoke: |lab| fs::remove_file(lab.host_dir("agent1").join("etc/k3sup/token")).unwrap(),
         command: "restart --limit agent1",
         message: "would not start again",

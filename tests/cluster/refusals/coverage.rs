@@ -95,27 +95,6 @@ const OTHERS: &[(&str, &[Reason])] = &[
     ("ops/src/volume/rehearsal.rs", &[NeedsPods]),
     ("ops/src/volume/restore.rs", &[FollowedIn("one_claim_is_restored")]),
     ("safeguards/src/envelope/agent_settings.rs", &[NeedsPods]),
-    ("safeguards/src/envelope/components.rs", &[NeedsPods; 2]),
-    ("safeguards/src/envelope/hazards.rs", &[NeedsK3s]),
-    (
-        "safeguards/src/envelope/hazards/addons.rs",
-        &[FollowedIn("the_advice_for_a_disabled_manifest_keeps_its_objects"); 2],
-    ),
-    (
-        "safeguards/src/envelope/hazards/arguments.rs",
-        &[
-            NeedsPods,
-            NeedsPods,
-            NeedsPods,
-            NeedsPods,
-            FollowedIn("the_kubelet_gets_another_directory"),
-            NeedsPods,
-        ],
-    ),
-    (
-        "safeguards/src/envelope/hazards/kubelet.rs",
-        &[NeedsPods, FollowedIn("a_kubelet_with_pods_is_not_disabled")],
-    ),
     ("safeguards/src/envelope/identify.rs", &[NeedsAnotherCluster; 3]),
     (
         "safeguards/src/envelope/lost_data.rs",
@@ -125,8 +104,6 @@ const OTHERS: &[(&str, &[Reason])] = &[
             NeedsK3s,
         ],
     ),
-    ("safeguards/src/envelope/missing_disks.rs", &[NeedsDamage]),
-    ("safeguards/src/envelope/packaged_edits.rs", &[NeedsK3s]),
     (
         "safeguards/src/envelope/recording.rs",
         &[NeedsK3s, FollowedIn("a_removal_waits_for_its_snapshot")],
@@ -140,8 +117,6 @@ const OTHERS: &[(&str, &[Reason])] = &[
         ],
     ),
     ("safeguards/src/phases/bootstrap.rs", &[FollowedIn("run_all_advice")]),
-    ("safeguards/src/phases/eviction.rs", &[NeedsPods]),
-    ("safeguards/src/phases/server_roles.rs", &[NeedsK3s]),
     ("safeguards/src/phases/shared_settings.rs", &[NeedsK3s]),
     (
         "safeguards/src/token/mod.rs",
@@ -153,14 +128,6 @@ const OTHERS: &[(&str, &[Reason])] = &[
     ),
     ("safeguards/src/transaction/comparison.rs", &[NeedsPods]),
     ("safeguards/src/transaction/conditions.rs", &[FollowedIn("a_restart_waits_for_storage")]),
-    ("safeguards/src/transaction/domain.rs", &[FollowedIn("the_domain_changes")]),
-    (
-        "safeguards/src/phases/outages/files.rs",
-        &[
-            FollowedIn("the_advice_for_a_disk_that_was_mounted_by_hand_allows_the_reboot"),
-            FollowedIn("no_restart_kills_the_pods_or_meets_a_damaged_file"),
-        ],
-    ),
     ("safeguards/src/transaction/drains.rs", &[FollowedIn("the_only_pod_stays_with_its_image")]),
     ("safeguards/src/transaction/judge.rs", &[NeedsPods]),
     ("safeguards/src/transaction/metadata.rs", &[NeedsPods]),
@@ -174,6 +141,8 @@ const OBSTACLES: [&str; 3] = ["kube/", "/fake/", "/host_paths.rs"];
 
 /// The files that name the exit code in order to define it for a `Problem`.
 const DEFINITIONS: [&str; 2] = ["core/src/problem.rs", "core/src/problem/stop.rs"];
+
+const RULES: &str = "safeguards/src/rules/";
 
 /// Returns the text of the Rust files below `directory`, by their paths in it.
 pub(super) fn sources(directory: &str) -> BTreeMap<String, String> {
@@ -195,7 +164,7 @@ pub(super) fn product() -> BTreeMap<String, String> {
     let files = sources("crates").into_iter().chain(sources("src"));
     let code = |text: &str| text.split("#[cfg(test)]\nmod tests {").next().unwrap().to_owned();
     files
-        .filter(|(file, _)| !file.contains("tests") && !file.starts_with("safeguards/src/rules/"))
+        .filter(|(file, _)| !file.contains("tests") && !file.starts_with(RULES))
         .map(|(file, text)| (file, code(&text)))
         .collect()
 }
@@ -203,7 +172,8 @@ pub(super) fn product() -> BTreeMap<String, String> {
 #[test]
 fn every_refusal_is_followed_or_has_a_reason() {
     let followed = || [OUTAGES, UNFINISHED, MISTAKES, CHOICES].into_iter().flatten();
-    let mut unlisted: BTreeSet<_> = followed().map(|it| it.source).collect();
+    let mut unlisted: BTreeSet<_> =
+        followed().map(|it| it.source).filter(|file| !file.starts_with(RULES)).collect();
     unlisted.extend(OTHERS.iter().map(|(file, _)| file));
     let mut problems = Vec::new();
     let mut files = product();

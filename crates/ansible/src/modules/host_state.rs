@@ -1,7 +1,7 @@
 //! The observed state of a host, which modules query.
 
-use std::collections::{HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use k3sup_rs_protocol::{
     Facts, HostError, Output, PackageFacts, PathFacts, PathKind, Read, ReadResult, ServiceFacts,
@@ -15,6 +15,8 @@ use super::types::{ModuleInput, PlanError};
 pub struct HostState {
     results: HashMap<Read, Result<ReadResult, HostError>>,
     used: UsedReads,
+    /// The errors of the failed reads that [`Self::peek`] has passed over. Clones share them.
+    passed_over: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// The reads that have been looked up, while they are being tracked.
@@ -59,9 +61,19 @@ impl HostState {
         self.results.contains_key(read)
     }
 
-    /// Returns the result of `read` if it succeeded.
+    /// Returns the result of `read` if it succeeded. A failure is kept for [`Self::take_passed_over`].
     pub fn peek(&self, read: &Read) -> Option<&ReadResult> {
-        self.answer(read)?.as_ref().ok()
+        let note = |error: &&HostError| {
+            let mut errors = self.passed_over.lock().unwrap_or_else(PoisonError::into_inner);
+            // A node that restarts fails to answer, and is asked again.
+            errors.extend((!read.is_of_node()).then(|| error.message.clone()));
+        };
+        self.answer(read)?.as_ref().inspect_err(note).ok()
+    }
+
+    /// Returns the errors of the reads that a caller of [`Self::peek`] has done without.
+    pub fn take_passed_over(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.passed_over.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Returns the result of `read`, successful or not, if there is one.

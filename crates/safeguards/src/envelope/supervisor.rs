@@ -91,6 +91,7 @@ impl<'a> Supervision<'a> {
             identify::warn_of_missed_nodes(&run, envelope, &discrepancies);
             review::review(&mut run, envelope, None).await?;
             let restarts = check_restarts(&mut run, envelope.spec).await;
+            crate::survey::report_unknown_state(&mut run);
             let start = Start::of(&run, envelope.spec.goal);
             // The host of a node that leaves may be erased or exchanged, so each step locks it.
             run.hosts.retain(|host| {

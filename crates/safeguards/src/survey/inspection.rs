@@ -87,7 +87,7 @@ async fn read_until_known<T>(
     let mut states: Vec<HostState> = run.hosts.iter().map(|_| HostState::default()).collect();
     loop {
         let mut inspections = BTreeMap::new();
-        let mut wanted = Vec::new();
+        let (mut wanted, mut errors) = (Vec::new(), Vec::new());
         for ((index, host), state) in run.hosts.iter().enumerate().zip(&states) {
             let mut reader = Reader::new(state);
             if let Some(location) = location_of(&run.cluster, host).filter(|_| !host.is_out)
@@ -95,6 +95,7 @@ async fn read_until_known<T>(
             {
                 inspections.insert(host.name().to_owned(), inspection);
             }
+            errors.push(std::mem::take(&mut reader.errors));
             wanted.push(reader.into_wanted());
         }
         let results = survey_all(run, wanted.clone()).await;
@@ -108,6 +109,9 @@ async fn read_until_known<T>(
             }
         }
         if !has_news {
+            for (host, errors) in run.hosts.iter_mut().zip(errors) {
+                super::report_unknown(&run.context, host, errors);
+            }
             return inspections;
         }
     }

@@ -34,6 +34,7 @@ use crate::cluster::ClusterState;
 use crate::distribution::Provisioning;
 use crate::node::settings_of;
 use crate::observe::ClusterRun as _;
+use k3sup_rs_runner::context::RunContext;
 
 /// The measurements to take on a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -128,7 +129,8 @@ pub(super) async fn survey(run: &mut Run<'_>, depths: &[SurveyDepth]) -> Cluster
         host.disk_speed = disk_speed;
     }
     // Include the hosts that were lost during the survey.
-    for (host, observed) in run.hosts.iter().zip(&mut observed) {
+    for ((host, observed), results) in run.hosts.iter_mut().zip(&mut observed).zip(&basics) {
+        report_unknown(&run.context, host, results.host_state.take_passed_over());
         observed.lost.clone_from(&host.lost_reason);
         observed.lost_hint.clone_from(&host.lost_hint);
     }
@@ -140,6 +142,27 @@ pub(super) async fn survey(run: &mut Run<'_>, depths: &[SurveyDepth]) -> Cluster
         safety: Vec::new(),
         differences: differences(run),
         now_unix_s: now_ms() / 1000,
+    }
+}
+
+/// Reports the failed reads of `host` that a decision has done without.
+pub(crate) fn report_unknown(
+    context: &RunContext<'_>,
+    host: &mut HostRun,
+    errors: impl IntoIterator<Item = String>,
+) {
+    for error in errors {
+        host.warn_once(context, &format!("a part of its state is unknown: {error}"));
+    }
+}
+
+/// Does so for the working nodes. What else is wrong with another node matters less than that.
+pub(crate) fn report_unknown_state(run: &mut Run<'_>) {
+    for host in &mut run.hosts {
+        let errors = host.host_state.take_passed_over();
+        if run.cluster.view(host).is_some_and(|view| view.ready) {
+            report_unknown(&run.context, host, errors);
+        }
     }
 }
 

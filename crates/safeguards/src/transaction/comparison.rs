@@ -116,7 +116,9 @@ pub(crate) async fn baseline(
         let error = match api::applications(run).await {
             Ok(applications) => break applications,
             // The command may be the repair of the API.
-            Err(_) if !run.cluster.has_working_api() => return Ok(None),
+            Err(_) if !run.hosts.iter().any(|host| run.cluster.serves_api(host)) => {
+                return Ok(None);
+            }
             Err(error) => error,
         };
         if !edits_objects || keeps_changes(run) {

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use futures::future::LocalBoxFuture;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::problem::{Check, Problem};
 use k3sup_rs_inventory::NodeSettings;
 use k3sup_rs_protocol::{

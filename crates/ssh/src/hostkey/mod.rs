@@ -98,6 +98,15 @@ impl HostKeys {
     /// # Errors
     /// Returns an error if the key has changed, is revoked, or is unknown and may not be recorded,
     /// or if a file cannot be read or written.
+    pub fn check(
+        &self,
+        host: &str,
+        port: u16,
+        key: &PublicKey,
+    ) -> Result<KeyAcceptance, RemoteError> {
+        self.check_against(&self.read(host)?, host, port, key)
+    }
+
     pub(crate) fn check_against(
         &self,
         records: &[KnownHostsRecord],
@@ -169,8 +178,18 @@ impl HostKeys {
     /// certificate that no `@cert-authority` line covers is treated as the plain key inside it.
     ///
     /// # Errors
-    /// Returns the errors of [`HostKeys::check_against`], or an error if the certificate is invalid for
+    /// Returns the errors of [`HostKeys::check`], or an error if the certificate is invalid for
     /// this host.
+    pub fn check_certificate(
+        &self,
+        host: &str,
+        port: u16,
+        certificate: &Certificate,
+        now: u64,
+    ) -> Result<KeyAcceptance, RemoteError> {
+        self.check_certificate_against(&self.read(host)?, host, port, certificate, now)
+    }
+
     pub(crate) fn check_certificate_against(
         &self,
         records: &[KnownHostsRecord],

@@ -7,12 +7,6 @@ use russh::keys::{Algorithm, EcdsaCurve, PrivateKey};
 
 use super::*;
 
-impl HostKeys {
-    fn check(&self, host: &str, port: u16, key: &PublicKey) -> Result<KeyAcceptance, RemoteError> {
-        self.check_against(&self.read(host)?, host, port, key)
-    }
-}
-
 fn key() -> PublicKey {
     key_of(Algorithm::Ed25519)
 }

@@ -56,6 +56,7 @@ impl Project {
         };
         let (mut screen, phases) = (Screen::default(), spec.phases());
         let result = self.supervise(spec, async |project, envelope, supervisor| {
+            supervisor.check_restarts()?;
             supervisor.begin().await?;
             let (job, step) =
                 (project.job(envelope, playbook), Some(Participation::Step(envelope)));

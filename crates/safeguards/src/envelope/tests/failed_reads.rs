@@ -6,7 +6,10 @@ use super::*;
 use crate::fake::{INJECTED, crash_points};
 
 /// The starts of the reads that a command may do without, and why.
-const DISPENSABLE: &[(&str, &str)] = &[];
+const DISPENSABLE: &[(&str, &str)] = &[
+    ("Kubernetes PodChange", "it only shortens a wait"),
+    ("Kubernetes /readyz", "without an answer, a failed check is reported instead of refused"),
+];
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
@@ -27,12 +30,8 @@ fn a_failed_read_stops_the_command_or_is_reported() {
             for index in crash_points(0..u32::try_from(reads.len()).unwrap()) {
                 let (mut project, read) = (cluster.before(command), &reads[index as usize]);
                 project.world().failing_read = Some(read.clone());
-                let t = std::time::Instant::now();
                 if project.completes(command) && !project.has_warning(INJECTED) {
                     silent.push(format!("{distribution:?}, {command:?}: {read}"));
-                }
-                if t.elapsed().as_secs() > 3 {
-                    silent.push(format!("SLOW {:?} {command:?} {read}", t.elapsed()));
                 }
             }
         }
