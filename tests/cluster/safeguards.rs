@@ -241,3 +241,17 @@ fn a_diff_hides_credentials_from_the_environment_and_from_files() {
         lab.replace_in_inventory(&public, entry);
     }
 }
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn doctor_predicts_what_up_refuses() {
+    let lab = Lab::new(1, 0);
+    lab.up(&[]);
+    let slip = r#"{"config": {"etcd-snapshot-dir": "snapshots"}}"#;
+    let run = |command: &str| shown(&lab.run([command, "-i", lab.inventory_path(), "-e", slip]));
+    for command in ["doctor", "preflight", "up"] {
+        let output = run(command);
+        assert!(output.contains("is the relative path snapshots"), "{command}: {output}");
+    }
+    assert!(!shown(&lab.run(["doctor", "-i", lab.inventory_path()])).contains("refuse"));
+}

@@ -179,7 +179,7 @@ pub(super) const UNFINISHED: &[Refusal] = &[
 
 pub(super) const MISTAKES: &[Refusal] = &[
     Refusal {
-        source: "safeguards/src/envelope/review.rs",
+        source: "safeguards/src/envelope/applied/slips.rs",
         provoke: |lab| {
             lab.add_vars("    tls_san: [api.example]\n");
             lab.up(&[]);
