@@ -143,11 +143,11 @@ fn options_in_the_advice_of_drains_exist_in_every_command_that_drains() {
     let mut paths = Vec::from(
         [
             "ansible/src/modules/cluster/kube_maintenance.rs",
-            "cluster/src/protocol/kubernetes.rs",
+            "protocol/src/kubernetes.rs",
             "kube/src/conditions",
             "kube/src/maintenance",
-            "runner/src/transaction/conditions.rs",
-            "runner/src/transaction/drains.rs",
+            "safeguards/src/transaction/conditions.rs",
+            "safeguards/src/transaction/drains.rs",
         ]
         .map(|name| root.join(name)),
     );

@@ -152,13 +152,14 @@ fn every_variable_that_built_in_files_read_is_described_or_internal() {
 }
 
 /// The code that `up` runs on the control node, below `crates`.
-const CODE_OF_UP: [&str; 6] = [
-    "ansible/src/inventory/variables/host.rs",
-    "ansible/src/template/filters/defaults.rs",
+const CODE_OF_UP: [&str; 7] = [
+    "inventory/src/variables/host.rs",
+    "template/src/filters/defaults.rs",
     "builtin/src",
     "distribution/src",
     "k3s/src",
     "runner/src",
+    "safeguards/src",
 ];
 
 /// The variables whose names that code composes.
@@ -209,7 +210,7 @@ fn every_variable_is_read_by_up_or_names_the_command_that_uses_it() {
         let name = variable.name;
         let is_read = words.contains(name)
             || COMPOSED_NAMES.contains(&name)
-            || Regex::new(&format!(r#"["']{name}["'. ]"#)).unwrap().is_match(&code);
+            || Regex::new(&format!(r#"["']{name}["'. ]|\.{name}\(\)"#)).unwrap().is_match(&code);
         assert!(is_read || variable.command.is_some(), "`up` ignores `{name}`: add `only_for`");
         assert!(!is_read || variable.command != Some("render"), "`up` does apply `{name}`");
     }

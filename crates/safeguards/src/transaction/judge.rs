@@ -250,7 +250,12 @@ pub(super) async fn begin(
             record.replaces_pods |= probe_controllers(run).await.is_ok();
             if record.admitted.is_empty() {
                 let admitted = probe_replacements(run, index, BTreeMap::new()).await;
-                record.admitted = admitted.ok().and_then(Result::ok).unwrap_or_default();
+                match admitted {
+                    Ok(admitted) => record.admitted = admitted.unwrap_or_default(),
+                    Err(error) => run.context.warn(format!(
+                        "it will be unknown whether the API still admits new pods: {error}"
+                    )),
+                }
             }
         }
     }
