@@ -7,12 +7,8 @@ use std::path::Path;
 
 use k3sup_rs_cluster::k3s::PACKAGED_COMPONENTS;
 use k3sup_rs_core::advice::Remedy;
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
-use k3sup_rs_kube::json::items;
 use k3sup_rs_kube::manifests::PROTECTED_KINDS;
-use k3sup_rs_protocol::{ApiAnswer, ApiError, ApiQuery};
-use k3sup_rs_runner::hosts::host::HostRun;
 use serde_json::Value as Json;
 
 use super::{Intent, Observation, Verdict};

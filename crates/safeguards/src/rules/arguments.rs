@@ -8,14 +8,9 @@ use ipnet::IpNet;
 use k3sup_rs_cluster::k3s::ComponentSettings;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::duration;
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::problem::Problem;
-use k3sup_rs_protocol::layout::Distribution;
-use k3sup_rs_protocol::{Read, ReadResult};
-use k3sup_rs_runner::context::RunContext;
-use k3sup_rs_runner::hosts::host::HostRun;
-use serde_json::{Map, Value as Json, json};
+use serde_json::Value as Json;
 
 use super::node_changes::{self, CONTROLLERS, NodeChange};
 use super::{Intent, Observation, Verdict, all};

@@ -7,7 +7,6 @@ use std::net::IpAddr;
 use crate::node::settings_of;
 use crate::survey::components::kubelet_settings;
 use ipnet::IpNet;
-use k3sup_rs_runner::context::RunContext;
 use k3sup_rs_runner::hosts::host::HostRun;
 
 /// Only warns, because a resolver on the nodes may have any address.

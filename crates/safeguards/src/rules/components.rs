@@ -4,10 +4,8 @@
 //! and the rules of kube-proxy keep working until a pod moves.
 
 use k3sup_rs_core::advice::Remedy;
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::problem::Problem;
-use k3sup_rs_protocol::health::Applications;
 
 use super::{Intent, Observation, Verdict, notice};
 

@@ -3,7 +3,6 @@
 //! A rollback would come too late for the images that such a kubelet deletes.
 
 use k3sup_rs_core::advice::Remedy;
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_kube::workloads::part_of;
 use k3sup_rs_protocol::{MeasureRequest, MeasureResult, Read, ReadResult};

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use k3sup_rs_cluster::change_plan::list;
 use k3sup_rs_cluster::k3s::ComponentSettings;
 use k3sup_rs_core::advice::Remedy;
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_protocol::{ApiAnswer, ApiQuery, KubeletRestart, PodRejection, ReadResult};

@@ -3,10 +3,8 @@
 //! Each server applies the files in its `manifests` directory again when it starts (K3s `pkg/deploy/controller.go`).
 
 use k3sup_rs_core::advice::Remedy;
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::risk::Risk;
-use k3sup_rs_protocol::{Read, ReadResult};
 use serde_json::Value as Json;
 
 use super::{Intent, Observation, Verdict, all};

@@ -1,7 +1,6 @@
 //! Refuses changes of `server_role` during which no server would run the API, or none the store.
 
 use k3sup_rs_core::advice::Remedy;
-use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_protocol::layout::ServerComponents;
 use k3sup_rs_runner::hosts::host::HostRun;

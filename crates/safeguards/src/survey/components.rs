@@ -1,9 +1,8 @@
 //! Reads the settings that the inventory gives the Kubernetes components of a host.
 
 use k3sup_rs_cluster::k3s::ComponentSettings;
-use serde_json::{Map, Value as Json, json};
+use serde_json::{Value as Json, json};
 
-use k3sup_rs_runner::context::RunContext;
 use k3sup_rs_runner::hosts::host::HostRun;
 
 use crate::node::settings_of;

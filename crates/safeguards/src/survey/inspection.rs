@@ -10,8 +10,7 @@ use k3sup_rs_cluster::checks::{
     FileFault, FileKind, HostInspection, Inspections, LINK_SCRIPT, LinkInspection, NetworkTopology,
 };
 use k3sup_rs_cluster::decisions::credentials::{FileStatus, is_passwd_modified};
-use k3sup_rs_core::fs::local_mounts::DeclaredMount;
-use k3sup_rs_core::observed::{Observed, ReadError};
+use k3sup_rs_core::observed::Observed;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::yaml;
 use k3sup_rs_protocol::layout::{Layout, Role, external_installation};
