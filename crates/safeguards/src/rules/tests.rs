@@ -26,17 +26,27 @@ pub(super) fn apply(
     of_host: impl Fn(&str, &Read) -> Answer,
     of_api: impl Fn(&ApiQuery) -> Answer,
 ) -> Vec<Problem> {
+    apply_to(Distribution::K3s, judge, intent, vars, of_host, of_api)
+}
+
+/// Like [`apply`], for servers of `distribution`.
+pub(super) fn apply_to(
+    distribution: Distribution,
+    judge: Judge,
+    intent: &Intent,
+    vars: &str,
+    of_host: impl Fn(&str, &Read) -> Answer,
+    of_api: impl Fn(&ApiQuery) -> Answer,
+) -> Vec<Problem> {
+    let choice = if distribution == Distribution::K3s { "distribution: k3s, " } else { "" };
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("inventory.yaml");
-    std::fs::write(
-        &path,
-        format!("servers: {{hosts: {{s1: , s2: }}, vars: {{distribution: k3s, {vars}}}}}"),
-    )
-    .unwrap();
+    let text = format!("servers: {{hosts: {{s1: , s2: }}, vars: {{{choice}{vars}}}}}");
+    std::fs::write(&path, text).unwrap();
     let sources = vec![path.display().to_string()];
     let inventory =
         Inventory::read(InventoryRequest { sources, ..InventoryRequest::default() }).unwrap();
-    assert_eq!(inventory.distribution, Distribution::K3s);
+    assert_eq!(inventory.distribution, distribution);
     let job = Job {
         playbook: "",
         library: Library::built_in(&BUILT_INS),
