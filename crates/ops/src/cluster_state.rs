@@ -36,7 +36,7 @@ pub(crate) fn known_token(inventory: &Inventory) -> Result<Option<Secret>, Failu
     Ok(store.current()?.map(|token| token.text()))
 }
 
-/// Like [`known_token`], but generates and stores a token if there is none. The caller must know
+/// Like `known_token`, but generates and stores a token if there is none. The caller must know
 /// that the cluster does not exist yet.
 pub fn token(inventory: &Inventory) -> Result<Secret, Failure> {
     if let Some(token) = known_token(inventory)? {
