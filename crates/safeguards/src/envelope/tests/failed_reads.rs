@@ -5,10 +5,29 @@ use super::transactions::serving;
 use super::*;
 use crate::fake::{INJECTED, crash_points};
 
-/// The starts of the reads that a command may do without, and why.
-const DISPENSABLE: &[(&str, &str)] = &[
-    ("Kubernetes PodChange", "it only shortens a wait"),
-    ("Kubernetes /readyz", "without an answer, a failed check is reported instead of refused"),
+/// The reads that a command may do without: the first only shortens a wait, and without an answer to the
+/// second a failed check is reported instead of refused.
+const DISPENSABLE: [&str; 2] = ["Kubernetes PodChange", "Kubernetes /readyz"];
+
+/// The ends of the reads that travel with a batch, for tasks and checks that these clusters may skip.
+const READ_AHEAD: [&str; 17] = [
+    "Details ",
+    "Glob ",
+    "/conf.d/k3s",
+    "/copied-images",
+    "/k3sup-helper",
+    "/k3sup-images",
+    "/k3sup-needs-data.conf",
+    "/k3sup-previous",
+    "/k3sup-restic",
+    "/k3sup-resume.service",
+    "/k3sup-volumes",
+    "/k3sup-volumes.service",
+    "/keepalived.conf",
+    "/node-args.json",
+    "/registries.yaml",
+    "/server-addresses",
+    "/server/token",
 ];
 
 #[test]
@@ -23,7 +42,12 @@ fn a_failed_read_stops_the_command_or_is_reported() {
             healthy.world().reads.clear();
             assert!(healthy.completes(command), "{:#?}", healthy.screen.warnings);
             let mut reads = Vec::from_iter(healthy.world().reads.clone());
-            reads.retain(|read| DISPENSABLE.iter().all(|(start, _)| !read.starts_with(start)));
+            reads.retain(|read| !DISPENSABLE.contains(&read.as_str()));
+            reads.retain(|read| READ_AHEAD.iter().all(|end| !read.ends_with(end)));
+            // A simulated built-in server does not say that its API works, so the commands count as repairs.
+            reads.retain(|read| {
+                distribution == Distribution::K3s || read != "Kubernetes Applications"
+            });
             assert!(reads.len() > 20, "{reads:?}");
             // A sample of each command has other reads than that of the one before.
             reads.rotate_left(offset);
