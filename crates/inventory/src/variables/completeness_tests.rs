@@ -210,7 +210,9 @@ fn every_variable_is_read_by_up_or_names_the_command_that_uses_it() {
         let name = variable.name;
         let is_read = words.contains(name)
             || COMPOSED_NAMES.contains(&name)
-            || Regex::new(&format!(r#"["']{name}["'. ]|\.{name}\(\)"#)).unwrap().is_match(&code);
+            || Regex::new(&format!(r#"["']{name}["'. ]|\.{name}\(\)|NodeSettings::{name}\b"#))
+                .unwrap()
+                .is_match(&code);
         assert!(is_read || variable.command.is_some(), "`up` ignores `{name}`: add `only_for`");
         assert!(!is_read || variable.command != Some("render"), "`up` does apply `{name}`");
     }
