@@ -62,7 +62,6 @@ fn analyze(
         facts.nodes.push(NodeLoss {
             node: name.to_owned(),
             problem: node.problem().map(str::to_owned),
-            is_cordoned: node.spec.unschedulable,
             services: on_node(&single_node_services),
             claims: on_node(&tied_claims),
             unmanaged_pods: pods

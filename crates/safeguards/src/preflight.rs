@@ -95,7 +95,8 @@ pub async fn examine(
             checks::diagnose(&cluster_facts, &inspections, causes, &health)
         }
     };
-    findings.extend(predict_refusals(&mut run, inventory, purpose).await);
+    // The other advice is often to run `up`.
+    findings.splice(..0, predict_refusals(&mut run, inventory, purpose).await);
     crate::survey::report_unknown_state(&mut run);
     let is_within_limit = |name: &str| run.limit.contains(name);
     findings.retain(|finding| finding.host().is_none_or(is_within_limit));

@@ -25,8 +25,6 @@ pub struct NodeLoss {
     pub node: String,
     /// The reason that the node is not Ready.
     pub problem: Option<String>,
-    /// Whether the node is cordoned.
-    pub is_cordoned: bool,
     /// The Services whose ready pods are all on this node.
     pub services: Vec<String>,
     /// The claims whose volumes only this node can use.

@@ -375,7 +375,13 @@ async fn rehearse(
             let situation = "no node has left, because the inventory cannot be applied";
             Err(failures::prefixed(situation, failure))
         }
-        _ => Ok(()),
+        _ => {
+            let reason = failure.message;
+            context.warning(&format!(
+                "warning: it is unknown whether the inventory can be applied: {reason}"
+            ));
+            Ok(())
+        }
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) async fn predict(
 ) -> Vec<Problem> {
     let problems = Box::pin(judge(run, intent, lists)).await.into_iter().filter(Problem::is_bad);
     let finding = |problem: Problem| {
-        let impact = "`up` and the commands that restart a node refuse to go on";
+        let impact = "`up` would refuse to go on";
         problem.under(Check::Settings).rated(severity).with_value("refused").with_impact(impact)
     };
     problems.map(finding).collect()
