@@ -4,6 +4,7 @@ use minijinja::value::{Value, ValueKind};
 use minijinja::{Environment, Error};
 
 use super::order::sort_key;
+use super::value_set::ValueSet;
 use super::{
     FilterArgs, add_filter, defined, invalid, is_list, items_of, pairs_of, text_of, tuple,
     type_name,
@@ -21,17 +22,18 @@ pub(super) fn register(env: &mut Environment<'static>) {
         Ok(as_set(distinct(all)))
     });
     add_filter(env, "intersect", |left, args| {
-        let right = other(args)?;
+        let right = ValueSet::from_iter(other(args)?);
         Ok(as_set(distinct(filter_items(items_of(left)?, |item| right.contains(item)))))
     });
     add_filter(env, "difference", |left, args| {
-        let right = other(args)?;
+        let right = ValueSet::from_iter(other(args)?);
         Ok(as_set(distinct(filter_items(items_of(left)?, |item| !right.contains(item)))))
     });
     add_filter(env, "symmetric_difference", |left, args| {
         let (left, right) = (items_of(left)?, other(args)?);
-        let mut all = filter_items(left.clone(), |item| !right.contains(item));
-        all.extend(filter_items(right, |item| !left.contains(item)));
+        let sets = [&left, &right].map(|items| ValueSet::from_iter(items.clone()));
+        let is_in_one = |item: &Value| !sets.iter().all(|set| set.contains(item));
+        let all = filter_items([left, right].concat(), is_in_one);
         Ok(as_set(distinct(all)))
     });
     add_filter(env, "flatten", |list, args| {
@@ -80,14 +82,10 @@ fn filter_items(items: Vec<Value>, predicate: impl Fn(&Value) -> bool) -> Vec<Va
 }
 
 /// Removes duplicates, keeping the first occurrence of each item.
-pub(crate) fn distinct(items: Vec<Value>) -> Vec<Value> {
-    let mut unique_items: Vec<Value> = Vec::with_capacity(items.len());
-    for item in items {
-        if !unique_items.contains(&item) {
-            unique_items.push(item);
-        }
-    }
-    unique_items
+fn distinct(mut items: Vec<Value>) -> Vec<Value> {
+    let mut seen = ValueSet::default();
+    items.retain(|item| seen.insert(item.clone()));
+    items
 }
 
 /// Orders `items` like the Python set that Ansible builds. Small integers are sorted in such a set.
@@ -102,12 +100,11 @@ fn as_set(mut items: Vec<Value>) -> Value {
 fn unique(list: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let case_sensitive = args.flag("case_sensitive", false)?;
     let attribute = args.text("attribute")?;
-    let mut seen: Vec<Value> = Vec::new();
+    let mut seen = ValueSet::default();
     let mut unique_items = Vec::new();
     for item in items_of(list)? {
         let key = sort_key(&item, attribute.as_deref(), case_sensitive)?;
-        if !seen.contains(&key) {
-            seen.push(key);
+        if seen.insert(key) {
             unique_items.push(item);
         }
     }

@@ -24,6 +24,7 @@ mod tests;
 mod text;
 mod time;
 mod urls;
+mod value_set;
 mod wrap;
 
 use std::sync::Arc;
