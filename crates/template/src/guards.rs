@@ -9,6 +9,7 @@ use minijinja::machinery::{parse, parse_expr};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::{Error, ErrorKind};
 
+use super::chains::check_chains;
 use super::macros::rewrite_macros;
 use super::operators::{CHARGE, SLICE, STORED, filter_name};
 use super::syntax_compat::{rewrite_jinja_syntax, without_line_comments};
@@ -25,6 +26,7 @@ fn needs_parsing(source: &str) -> bool {
 
 /// Rewrites the expression `source`.
 pub(super) fn guard_expression(source: &str) -> Result<Cow<'_, str>, Error> {
+    check_chains(source, true, &SyntaxConfig::default())?;
     if !needs_parsing(source) {
         return Ok(source.into());
     }
@@ -45,7 +47,7 @@ pub(super) fn guard_template<'a>(
     let has_default_statements =
         syntax.block_delimiters().0 == "{%" && syntax.line_statement_prefix().is_none();
     if has_default_statements && !is_captured && !needs_parsing(source) {
-        return Ok(source.into());
+        return check_chains(source, false, syntax).map(|()| source.into());
     }
     let guard_owned = |text: String| Ok(guard(&text, syntax, is_captured)?.into_owned().into());
     let with_macros = rewrite_macros(source, syntax);
@@ -63,6 +65,7 @@ fn guard<'a>(
     syntax: &SyntaxConfig,
     is_captured: bool,
 ) -> Result<Cow<'a, str>, Error> {
+    check_chains(source, false, syntax)?;
     let mut rewriter = Rewriter::new(source, syntax.block_delimiters(), is_captured);
     rewriter.statement(&parse(source, "<string>", syntax.clone())?);
     rewriter.finish()

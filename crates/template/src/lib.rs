@@ -13,7 +13,9 @@
 //!
 //! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
 
+mod chains;
 mod condition;
+mod conversions;
 pub mod decrypted;
 pub mod detection;
 mod encoding;
@@ -54,6 +56,7 @@ mod trust;
 mod vars;
 mod version;
 
+pub use chains::check_chains;
 pub use decrypted::file_error;
 pub use encoding::Encoding;
 pub use engine::{Engine, EvaluatedValue, OMIT, RenderedText, is_safe_name};

@@ -104,3 +104,44 @@ fn large_results_can_still_be_processed() {
     let length = evaluate("{{ (output | upper ~ 'b') | length }}");
     assert_eq!(length, Ok(json!(OUTPUT_BYTES_MAX + 2)));
 }
+
+#[test]
+fn a_long_chain_is_refused_before_it_overflows_the_stack() {
+    let chains = |count: usize| {
+        [
+            format!("{{{{ 1{} }}}}", " + 1".repeat(count)),
+            format!("{{{{ 'a'{} }}}}", " | trim".repeat(count)),
+            format!("{{{{ {}true }}}}", "not ".repeat(count)),
+            format!("{{{{ 'a'{} }}}}", "[0]".repeat(count)),
+            format!("{{% if false %}}{}{{% endif %}}", "{% elif false %}".repeat(count)),
+        ]
+    };
+    for (short, long) in chains(200).iter().zip(chains(50_000)) {
+        evaluate(short).unwrap();
+        assert!(evaluate(&long).unwrap_err().message.contains("chains more than 500"));
+    }
+    let list = format!("{{{{ [{}] | length }}}}", "1 + 1, ".repeat(2_000));
+    assert_eq!(evaluate(&list).unwrap(), json!(2_000));
+    assert!(
+        evaluate(&"{{ 1 + 1 }} {% if true %}a{% elif true %}{% endif %}".repeat(2_000)).is_ok()
+    );
+}
+
+/// Each of these would take years if a variable that fails were evaluated at each use.
+#[test]
+fn a_chain_of_variables_that_fails_ends() {
+    for (count, link, last, expected) in [
+        (20, "{{ NEXT | default(other) }}", "{{ missing }}", "undefined"),
+        (23, "{{ NEXT }}", "{{ missing }}", "`missing`"),
+        (40, "{{ NEXT }}{{ NEXT }}", "end", "more than 24 variables deep"),
+    ] {
+        let mut vars = Vars::new();
+        for index in 0..count {
+            let text = link.replace("NEXT", &format!("v{}", index + 1));
+            vars.set(format!("v{index}"), Var::Template(json!(text)));
+        }
+        vars.set(format!("v{count}"), Var::Template(json!(last)));
+        let error = Engine::new().evaluate(&json!("{{ v0 }}"), &vars).map(drop).unwrap_err();
+        assert!(error.message.contains(expected), "{error:?}");
+    }
+}

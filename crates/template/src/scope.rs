@@ -12,6 +12,7 @@ use minijinja::{Environment, Error};
 use parking_lot::Mutex;
 use serde_json::Value as Json;
 
+use super::conversions;
 use super::engine::OMIT;
 use super::error::{ErrorKind, RenderError};
 use super::evaluate::{evaluate_json, is_template};
@@ -28,6 +29,14 @@ const NESTING_MAX: usize = 24;
 /// A host name and a variable name. The host name is empty outside a host context.
 type HostVarKey = (Arc<str>, String);
 
+/// The result of a lazy variable.
+#[derive(Clone, Debug)]
+struct Rendered {
+    value: Option<Value>,
+    /// Why the value, or a part of it, is undefined.
+    undefined_cause: Option<RenderError>,
+}
+
 /// The state of one render, shared by all its scopes.
 #[derive(Debug, Default)]
 pub(super) struct RenderState {
@@ -38,7 +47,7 @@ pub(super) struct RenderState {
     untrusted: AtomicBool,
     /// The total that [`super::limits::charge`] counts.
     bytes: AtomicUsize,
-    rendered: Mutex<HashMap<HostVarKey, Value>>,
+    rendered: Mutex<HashMap<HostVarKey, Rendered>>,
     active: Mutex<Vec<HostVarKey>>,
     failure: Mutex<Option<RenderError>>,
     undefined_cause: Mutex<Option<RenderError>>,
@@ -242,15 +251,24 @@ impl TemplateScope {
             self.state.mark_untrusted();
         }
         match (var, name) {
-            (Some(Var::Template(json) | Var::Sensitive { value: json, template: true }), _)
-                if is_template(json) =>
-            {
-                self.render(name, json)
-            }
             (
-                Some(Var::Template(json) | Var::Plain(json) | Var::Sensitive { value: json, .. }),
+                Some(
+                    var @ (Var::Template(json)
+                    | Var::Plain(json)
+                    | Var::Sensitive { value: json, .. }),
+                ),
                 _,
-            ) => Some(from_json(json)),
+            ) => {
+                let is_data = || var.trust() == Trust::Untrusted || !is_template(json);
+                let convert = || is_data().then(|| from_json(json));
+                let data = match self.vars.layer_of(name) {
+                    Some(layer) if json.is_array() || json.is_object() => {
+                        conversions::cached(layer, name, convert)
+                    }
+                    _ => convert(),
+                };
+                data.or_else(|| self.render(name, json))
+            }
             (Some(Var::Secret(secret)), _) => Some(Value::from(secret.expose())),
             (Some(Var::Unknown), _) => Some(self.state.fail(RenderError::new(
                 ErrorKind::NotYetKnown,
@@ -266,24 +284,41 @@ impl TemplateScope {
 
     /// Renders the lazy variable `name`, once per render. A variable that refers to itself is an
     /// error.
+    ///
+    /// A template that fails is evaluated several times, so a failure that is not remembered takes
+    /// exponential time in a chain of variables.
     fn render(&self, name: &str, json: &Json) -> Option<Value> {
+        if let Some(failure) = self.state.failure() {
+            return Some(self.state.fail(failure));
+        }
         let host: Arc<str> = self.vars.host().unwrap_or_default().into();
         let key = (host, name.to_owned());
-        if let Some(value) = self.state.rendered.lock().get(&key) {
-            return Some(value.clone());
-        }
-        if let Some(error) = self.enter(&key) {
+        let known = self.state.rendered.lock().get(&key).cloned();
+        let rendered = if let Some(rendered) = known {
+            rendered
+        } else if let Some(error) = self.enter(&key) {
             return self.render_by_key(name, json, &error).or_else(|| Some(self.state.fail(error)));
+        } else {
+            let outer_cause = self.state.undefined_cause.lock().take();
+            let rendered = self.render_entered(name, json);
+            *self.state.undefined_cause.lock() = outer_cause;
+            self.state.rendered.lock().insert(key, rendered.clone());
+            rendered
+        };
+        if let Some(cause) = rendered.undefined_cause {
+            self.state.add_undefined_cause(cause);
         }
+        rendered.value
+    }
+
+    /// Evaluates the variable that [`Self::enter`] has admitted, and leaves it.
+    fn render_entered(&self, name: &str, json: &Json) -> Rendered {
         let default_scope =
             self.state.default_env.get().map(|env| Self { env: Arc::clone(env), ..self.clone() });
         let result = evaluate_json(default_scope.as_ref().unwrap_or(self), json);
         self.state.active.lock().pop();
-        match result {
-            Ok(value) => {
-                self.state.rendered.lock().insert(key, value.clone());
-                Some(value)
-            }
+        let value = match result {
+            Ok(value) => Some(value),
             Err(error) if error.kind == ErrorKind::Undefined => {
                 let error = error.in_variable(name);
                 self.state.add_undefined_cause(error.clone());
@@ -294,7 +329,8 @@ impl TemplateScope {
             }
             Err(error) if self.state.failure().is_some() => Some(self.state.fail(error)),
             Err(error) => Some(self.state.fail(error.in_variable(name))),
-        }
+        };
+        Rendered { value, undefined_cause: self.state.undefined_cause.lock().take() }
     }
 
     /// Renders a list that has an undefined item. As in Ansible, the list itself is defined, so

@@ -237,6 +237,11 @@ impl Vars {
         self.layers.iter().rev().find_map(|layer| layer.get(name))
     }
 
+    /// Returns the highest layer that defines `name`.
+    pub(super) fn layer_of(&self, name: &str) -> Option<&Arc<BTreeMap<String, Var>>> {
+        self.layers.iter().rev().find(|layer| layer.contains_key(name))
+    }
+
     /// Returns all names, sorted and without duplicates.
     pub fn names(&self) -> Vec<&str> {
         let mut names: Vec<_> =

@@ -47,7 +47,8 @@ pub(super) fn direct_references(value: &Json) -> BTreeSet<String> {
     match value {
         Json::String(text) if is_template(value) => {
             let environment = minijinja::Environment::new();
-            let template = environment.template_from_str(text);
+            let template = k3sup_rs_template::check_chains(text, false, environment.syntax())
+                .and_then(|()| environment.template_from_str(text));
             let names =
                 template.into_iter().flat_map(|template| template.undeclared_variables(false));
             names.filter(|name| !GLOBALS.contains(&name.as_str())).collect()
