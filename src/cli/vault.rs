@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
@@ -89,9 +89,7 @@ pub(super) fn read_password(
         std::fs::read(path).map_err(|error| bad_input(error.to_string()))?
     } else {
         let program = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        let mut command = Command::new(program);
-        command.args(arguments);
-        let output = command.stdin(Stdio::inherit()).stderr(Stdio::inherit()).output();
+        let output = k3sup_rs_core::program::limited_output(Command::new(program).args(arguments));
         let output = output.map_err(|error| {
             bad_input(format!("the file is executable but cannot be run: {error}"))
         })?;

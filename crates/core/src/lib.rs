@@ -26,6 +26,7 @@ pub mod object_ref;
 pub mod observed;
 pub mod pki;
 pub mod problem;
+pub mod program;
 pub mod quorum;
 pub mod risk;
 pub mod secret;

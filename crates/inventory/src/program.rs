@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use k3sup_rs_core::program::limited_output;
 use k3sup_rs_core::yaml::{Document, Entry, Node, SourceDiagnostic, SourcePosition, Value};
 use serde_json::{Map, Value as Json};
 
@@ -57,11 +58,10 @@ fn run_for_json(
 ) -> Result<Map<String, Json>, SourceDiagnostic> {
     // A name without a slash would be looked up in PATH.
     let program = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let output = Command::new(program)
-        .args(args)
-        .stdin(Stdio::null())
-        .output()
-        .map_err(|error| mark.finding(format!("cannot run the inventory program: {error}")))?;
+    let output = limited_output(
+        Command::new(program).args(args).stdin(Stdio::null()).stderr(Stdio::piped()),
+    )
+    .map_err(|error| mark.finding(format!("cannot run the inventory program: {error}")))?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     let last_stderr_line =
         stderr.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("no error output");

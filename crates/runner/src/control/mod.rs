@@ -266,12 +266,9 @@ impl LookupContext for ControlMachine {
 
     fn run(&self, command: &str) -> Result<String, String> {
         self.has_side_effects.store(true, Ordering::Relaxed);
-        let output = Command::new("/bin/sh")
-            .args(["-c", command])
-            .current_dir(&self.directory)
-            .stdin(Stdio::null())
-            .stderr(Stdio::inherit())
-            .output()
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", command]).current_dir(&self.directory).stdin(Stdio::null());
+        let output = k3sup_rs_core::program::limited_output(&mut shell)
             .map_err(|error| format!("cannot run `{command}`: {error}"))?;
         if !output.status.success() {
             return Err(format!("`{command}` failed on the control node: {}", output.status));
