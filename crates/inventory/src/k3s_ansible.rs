@@ -117,11 +117,11 @@ pub(super) fn with_named_groups(inventory: &Inventory) -> Option<BTreeMap<String
 /// translated too, but only the files decide whether the inventory was written for k3s-ansible.
 pub(super) fn translate_vars(
     tree: &GroupTree,
-    host_vars: &BTreeMap<String, Var>,
+    host_vars: &Vars,
     extra: &BTreeMap<String, Var>,
     is_server: bool,
 ) -> BTreeMap<String, Var> {
-    let has_marker = MARKER_VARIABLES.iter().any(|name| host_vars.contains_key(*name));
+    let has_marker = MARKER_VARIABLES.iter().any(|name| host_vars.get(name).is_some());
     if !has_marker && !tree.groups.contains_key(GROUP) {
         return BTreeMap::new();
     }
@@ -170,7 +170,7 @@ pub(super) fn translate_vars(
     if user.is_some_and(|user| !matches!(user, Var::Template(value) if value == "root")) {
         native_vars.insert("ansible_become".to_owned(), Var::Plain(true.into()));
     }
-    native_vars.retain(|name, _| !host_vars.contains_key(name));
+    native_vars.retain(|name, _| host_vars.get(name).is_none());
     native_vars
 }
 

@@ -3,7 +3,7 @@
 //! The `secret` argument of `add_entries` makes all the entries secret, as for an encrypted file.
 //! The entries of an encrypted inventory file are secret even when it is `false`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use serde_json::{Value as Json, json};
 use super::extra::{secret_variable, variable};
 use super::k3s_ansible;
 use super::resolve::{COMMAND_LINE, role_group};
-use super::source::{InventoryDocument, InventorySources, VarsFiles};
+use super::source::{InventoryDocument, InventorySources};
 use super::tree::{ALL, GroupTree, RawHost, check_variable_names};
 
 /// A host whose variables are merged but not yet validated. `mark` is the position (file, line and
@@ -36,13 +36,16 @@ pub(super) struct VariableLayers<'a> {
     pub(super) depths: BTreeMap<&'a str, usize>,
     pub(super) shared: Arc<BTreeMap<String, Var>>,
     pub(super) extra: Arc<BTreeMap<String, Var>>,
+    /// The variables of each group or file, by the address of its entries. Its hosts share them.
+    pub(super) converted: HashMap<*const Entry, Arc<BTreeMap<String, Var>>>,
 }
 
 /// Collects the variables of a host. Later definitions take precedence.
 struct HostVarsCollector<'a> {
     /// The inventory files that were encrypted.
     encrypted: &'a BTreeSet<&'a str>,
-    vars: BTreeMap<String, Var>,
+    converted: &'a mut HashMap<*const Entry, Arc<BTreeMap<String, Var>>>,
+    vars: Vars,
     marks: BTreeMap<String, SourcePosition>,
     errors: &'a mut Vec<SourceDiagnostic>,
     warnings: &'a mut Vec<SourceDiagnostic>,
@@ -50,16 +53,23 @@ struct HostVarsCollector<'a> {
 
 impl HostVarsCollector<'_> {
     fn add_entries(&mut self, entries: &[Entry], secret: bool) {
-        for entry in entries {
+        if entries.is_empty() {
+            return;
+        }
+        let convert = |entry: &Entry| {
             let value = entry.value.to_json();
             let secret = secret || self.encrypted.contains(&*entry.key_mark.file);
             let var = if secret { secret_variable(value) } else { variable(&entry.key, value) };
             if !secret && is_in_plain_text(&entry.key, &var) {
                 self.warnings.push(plain_secret_warning(entry));
             }
-            self.vars.insert(entry.key.to_string(), var);
-            self.marks.insert(entry.key.to_string(), entry.key_mark.clone());
-        }
+            (entry.key.to_string(), var)
+        };
+        let layer = self.converted.entry(entries.as_ptr());
+        let layer = layer.or_insert_with(|| Arc::new(entries.iter().map(convert).collect()));
+        self.vars.push(Arc::clone(layer));
+        self.marks
+            .extend(entries.iter().map(|entry| (entry.key.to_string(), entry.key_mark.clone())));
     }
 
     fn add_files(&mut self, files: Option<&Vec<InventoryDocument>>) {
@@ -76,14 +86,8 @@ impl HostVarsCollector<'_> {
 }
 
 impl VariableLayers<'_> {
-    /// Returns the variable files in order of precedence: those next to the inventory, then those
-    /// next to the playbook.
-    fn directories(&self) -> impl Iterator<Item = &VarsFiles> {
-        self.sources.beside_inventory.iter().chain([&self.sources.beside_playbook])
-    }
-
     pub(super) fn merge_host(
-        &self,
+        &mut self,
         raw: &RawHost,
         groups: BTreeSet<String>,
         errors: &mut Vec<SourceDiagnostic>,
@@ -93,9 +97,13 @@ impl VariableLayers<'_> {
         let priority = |name: &str| self.tree.groups.get(name).map_or(1, |group| group.priority);
         ordered_groups.sort_by_key(|name| (self.depths.get(name), priority(name), *name));
 
+        // In order of precedence.
+        let sources = self.sources;
+        let directories = || sources.beside_inventory.iter().chain([&sources.beside_playbook]);
         let mut host_vars = HostVarsCollector {
             encrypted: &self.encrypted,
-            vars: BTreeMap::new(),
+            converted: &mut self.converted,
+            vars: Vars::for_host(raw.name.as_str()),
             marks: BTreeMap::new(),
             errors,
             warnings,
@@ -105,19 +113,19 @@ impl VariableLayers<'_> {
                 host_vars.add_entries(&group.vars, false);
             }
         }
-        for files in self.directories() {
+        for files in directories() {
             host_vars.add_files(files.groups.get(ALL));
         }
-        for files in self.directories() {
+        for files in directories() {
             for name in &ordered_groups {
                 host_vars.add_files(files.groups.get(*name));
             }
         }
         host_vars.add_entries(&raw.vars, false);
-        for files in self.directories() {
+        for files in directories() {
             host_vars.add_files(files.hosts.get(&raw.name));
         }
-        let HostVarsCollector { vars: host_vars, mut marks, .. } = host_vars;
+        let HostVarsCollector { vars: mut host_vars, mut marks, .. } = host_vars;
 
         let short_name = raw.name.split('.').next().unwrap_or_default();
         let file = self.sources.paths.get(&*raw.mark.file);
@@ -131,9 +139,8 @@ impl VariableLayers<'_> {
         ]);
         let is_server = groups.contains(role_group(Role::Server));
         let translated = k3s_ansible::translate_vars(self.tree, &host_vars, &self.extra, is_server);
-        let vars = Vars::for_host(raw.name.as_str())
-            .with(translated)
-            .with(host_vars)
+        host_vars.push_below(translated);
+        let vars = host_vars
             .with(Arc::clone(&self.shared))
             .with(magic_vars)
             .with(Arc::clone(&self.extra))

@@ -6,7 +6,7 @@
 //! (`inventory_hostname`, `groups`, …); the command line. Files next to the playbook override the
 //! same files next to the inventory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use k3sup_rs_core::yaml::SourceDiagnostic;
@@ -211,7 +211,7 @@ fn build_inventory(
         .chain(added_role_groups)
         .filter_map(|name| Some((name.clone(), json!(groups.get(name)?))))
         .collect();
-    let layers = VariableLayers {
+    let mut layers = VariableLayers {
         sources,
         tree,
         encrypted: sources
@@ -226,6 +226,7 @@ fn build_inventory(
             Var::Plain(Json::Object(ordered)),
         )])),
         extra: Arc::new(extra),
+        converted: HashMap::new(),
     };
     let mut raw: BTreeMap<&str, &RawHost> =
         tree.hosts.iter().map(|host| (host.name.as_str(), host)).collect();
