@@ -2,7 +2,7 @@
 //! it is complete.
 
 use std::fs;
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -12,6 +12,7 @@ use k3sup_rs_protocol::{Read, ReadResult};
 use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json, json};
 use sha1::Digest as _;
+use tempfile::NamedTempFile;
 
 use super::source_files::local_destination;
 use crate::context::RunContext;
@@ -62,41 +63,33 @@ pub(crate) async fn fetch(
             destination.display()
         )));
     }
-    let existing = fs::read(&destination).ok();
-    let is_same = |bytes: &Vec<u8>| hex::encode(sha2::Sha256::digest(bytes)) == *sha256;
-    let result_fields = |changed: bool, bytes: &[u8]| {
-        let checksum = hex::encode(sha1::Sha1::digest(bytes));
-        let destination = destination.to_string_lossy();
-        let result_fields = json!({
-            "changed": changed,
-            "dest": destination,
-            "checksum": checksum,
-            "remote_checksum": checksum,
-            "md5sum": hex::encode(md5::Md5::digest(bytes)),
-            "remote_md5sum": null,
-        });
-        result_fields.as_object().cloned().unwrap_or_default()
-    };
-    if let Some(bytes) = existing.filter(is_same) {
-        return Ok(set_mode(&destination, file.mode)
-            .map(|changed| result_fields(changed, &bytes))
-            .map_err(write_error));
+    let existing = Checksums::of_file(&destination).ok();
+    if let Some(checksums) = existing.filter(|checksums| checksums.has_sha256(sha256)) {
+        let changed = set_mode(&destination, file.mode).map_err(write_error);
+        return Ok(changed.map(|changed| checksums.into_fields(changed, &destination)));
     }
-    let mut bytes = Vec::new();
+    let path = if root.is_some() { Ok(destination.clone()) } else { link_target(&destination) };
+    let (mut copy, path) = match path.and_then(|path| Ok((temporary_for(&path, file.mode)?, path)))
+    {
+        Ok(both) => both,
+        Err(error) => return Ok(Err(write_error(error))),
+    };
+    let mut checksums = Checksums::default();
     loop {
-        let read = Read::FilePart {
-            path: file.from.clone(),
-            offset: bytes.len() as u64,
-            bytes_max: PART_BYTES,
-        };
-        match host.read_uncached(context, user, read).await? {
+        let offset = checksums.bytes;
+        let read = Read::FilePart { path: file.from.clone(), offset, bytes_max: PART_BYTES };
+        let part = match host.read_uncached(context, user, read).await? {
             Ok(ReadResult::File(Some(part))) if part.is_empty() => break,
-            Ok(ReadResult::File(Some(part))) => bytes.extend_from_slice(&part),
+            Ok(ReadResult::File(Some(part))) => part,
             Ok(_) => return Ok(Err(format!("{} no longer exists", file.from))),
             Err(error) => return Ok(Err(error.message)),
+        };
+        checksums.add(&part);
+        if let Err(error) = copy.write_all(&part) {
+            return Ok(Err(write_error(error)));
         }
     }
-    if matches!(file.what, FetchItemKind::File(_)) && !is_same(&bytes) {
+    if matches!(file.what, FetchItemKind::File(_)) && !checksums.has_sha256(sha256) {
         return Ok(Err(format!(
             "{} changed while it was being read; set `validate_checksum: false` to accept that",
             file.from
@@ -104,12 +97,57 @@ pub(crate) async fn fetch(
     }
     // Another host may have written to the same directory in the meantime.
     let written = remove_links()
-        .and_then(
-            |()| if root.is_some() { Ok(destination.clone()) } else { link_target(&destination) },
-        )
-        .and_then(|path| write_atomically(&path, &bytes))
-        .and_then(|()| set_mode(&destination, file.mode));
-    Ok(written.map(|_| result_fields(true, &bytes)).map_err(write_error))
+        .and_then(|()| copy.as_file().sync_all())
+        .and_then(|()| copy.persist(path).map_err(|error| error.error))
+        .and_then(|_| set_mode(&destination, file.mode));
+    Ok(written.map(|_| checksums.into_fields(true, &destination)).map_err(write_error))
+}
+
+/// The checksums of the bytes that have been read.
+#[derive(Default)]
+struct Checksums {
+    bytes: u64,
+    sha256: sha2::Sha256,
+    sha1: sha1::Sha1,
+    md5: md5::Md5,
+}
+
+impl Checksums {
+    fn of_file(path: &Path) -> std::io::Result<Self> {
+        let mut reader = BufReader::with_capacity(1 << 18, fs::File::open(path)?);
+        let mut checksums = Self::default();
+        while let part @ [_, ..] = reader.fill_buf()? {
+            checksums.add(part);
+            let length = part.len();
+            reader.consume(length);
+        }
+        Ok(checksums)
+    }
+
+    fn add(&mut self, part: &[u8]) {
+        self.bytes += part.len() as u64;
+        self.sha256.update(part);
+        self.sha1.update(part);
+        self.md5.update(part);
+    }
+
+    fn has_sha256(&self, expected: &str) -> bool {
+        hex::encode(self.sha256.clone().finalize()) == expected
+    }
+
+    /// Returns the fields of the task's result.
+    fn into_fields(self, changed: bool, destination: &Path) -> Map<String, Json> {
+        let checksum = hex::encode(self.sha1.finalize());
+        let fields = json!({
+            "changed": changed,
+            "dest": destination.to_string_lossy(),
+            "checksum": checksum,
+            "remote_checksum": checksum,
+            "md5sum": hex::encode(self.md5.finalize()),
+            "remote_md5sum": null,
+        });
+        fields.as_object().cloned().unwrap_or_default()
+    }
 }
 
 /// Follows the links at `path`. The file that they lead to need not exist.
@@ -169,21 +207,19 @@ fn ensure_symlink(path: &Path, target: &str) -> std::io::Result<bool> {
     std::os::unix::fs::symlink(target, path).map(|()| true)
 }
 
-/// Writes a file atomically, creating its parent directories. An existing file keeps its mode.
-fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+/// Creates the file that will replace `path`, and its parent directories. Without a `mode`, an existing
+/// file keeps its own.
+fn temporary_for(path: &Path, mode: Option<u32>) -> std::io::Result<NamedTempFile> {
     let parent = path.parent().map_or_else(|| PathBuf::from("."), Path::to_owned);
     fs::create_dir_all(&parent)?;
+    let mode = mode.or_else(|| Some(fs::metadata(path).ok()?.permissions().mode()));
     // The umask restricts these permissions.
-    let permissions = fs::Permissions::from_mode(0o666);
-    let mut file = tempfile::Builder::new().permissions(permissions).tempfile_in(&parent)?;
-    if let Ok(existing) = fs::metadata(path) {
-        let mode = existing.permissions().mode() & 0o777;
-        file.as_file().set_permissions(fs::Permissions::from_mode(mode))?;
+    let permissions = fs::Permissions::from_mode(mode.unwrap_or(0o666) & 0o777);
+    let file = tempfile::Builder::new().permissions(permissions.clone()).tempfile_in(&parent)?;
+    if mode.is_some() {
+        file.as_file().set_permissions(permissions)?;
     }
-    file.write_all(bytes)?;
-    file.as_file().sync_all()?;
-    file.persist(path).map_err(|error| error.error)?;
-    Ok(())
+    Ok(file)
 }
 
 #[cfg(test)]
