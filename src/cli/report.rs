@@ -56,7 +56,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
         balancers: balancers.collect(),
         certificates: listing.certificates,
         silent: listing.unreachable,
-        runs: journal::list(Some(&inventory.cluster_name), RUNS_MAX)?,
+        runs: journal::list(Some(&inventory.cluster_name))?.take(RUNS_MAX).collect(),
         drill: drill(&inventory.cluster_name)?,
         cluster: inventory.cluster_name,
     };

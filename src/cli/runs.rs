@@ -129,7 +129,8 @@ fn merge(local: Vec<RunRecord>, recorded: Vec<RecordedRun>) -> Vec<RecordedRun> 
 }
 
 fn ls(args: &Ls) -> Result<(), Failure> {
-    let mut records = merge(journal::list(None, usize::MAX)?, recorded_runs(&args.target)?);
+    let local = journal::list(args.cluster.as_deref())?.take(args.limit).collect();
+    let mut records = merge(local, recorded_runs(&args.target)?);
     records
         .retain(|it| args.cluster.as_ref().is_none_or(|name| *name == it.record.beginning.cluster));
     records.truncate(args.limit);

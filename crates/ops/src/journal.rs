@@ -93,16 +93,18 @@ fn create(
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
     let directory = directory()?;
+    // Another run may be deleting the same journals, and the next one tries again.
+    drop(history::expire(&directory, now_unix_s()));
     Journal::begin(&directory, &header).map_err(|error| io_failure(&directory, &error))
 }
 
-/// Returns the last `limit` runs, newest first, optionally only those on `cluster`.
-pub fn list(cluster: Option<&str>, limit: usize) -> Result<Vec<RunRecord>, Failure> {
+/// Returns the runs, newest first, optionally only those on `cluster`. Each is read when it is reached.
+pub fn list(cluster: Option<&str>) -> Result<impl Iterator<Item = RunRecord> + use<>, Failure> {
     let directory = directory()?;
     let records = history::list(&directory).map_err(|error| io_failure(&directory, &error))?;
-    let matches_cluster =
-        |run: &RunRecord| cluster.is_none_or(|cluster| run.beginning.cluster == cluster);
-    Ok(records.into_iter().filter(matches_cluster).take(limit).collect())
+    let cluster = cluster.map(str::to_owned);
+    Ok(records
+        .filter(move |run| cluster.as_ref().is_none_or(|name| run.beginning.cluster == *name)))
 }
 
 /// A run that changed a cluster, as the cluster's servers record it.

@@ -5,6 +5,8 @@
 //! cut) are skipped and counted. Journals from older versions have no header line, so only the
 //! available details are reported.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -19,6 +21,9 @@ use super::journal::{JournalFooter, JournalHeader};
 /// The maximum line length to read, in bytes. It fits the diff of the largest file that a template
 /// can produce.
 const LINE_BYTES_MAX: u64 = 16 << 20;
+
+const KEPT_RUNS: usize = 1000;
+const KEPT_SECONDS: u64 = 90 * 24 * 3600;
 
 /// The file name suffix of a journal.
 const SUFFIX: &str = ".jsonl";
@@ -70,20 +75,38 @@ pub struct RunHistory {
     pub events: Vec<(u64, Event)>,
 }
 
-/// Lists the runs whose journals are in `directory`, newest first. A missing directory has no runs.
+/// Returns the runs whose journals are in `directory`, newest first. Each is read when it is reached. A missing
+/// directory has no runs.
 ///
 /// # Errors
 /// Returns an error if the directory cannot be listed. Unreadable files are skipped.
-pub fn list(directory: &Path) -> io::Result<Vec<RunRecord>> {
-    let mut records: Vec<RunRecord> = journal_paths(directory)?
-        .into_iter()
-        .filter_map(|path| read(&path, |_, _| {}).ok())
-        .collect();
-    records.sort_by(|one, other| {
-        let key = |record: &RunRecord| (record.began_unix_ms, record.beginning.id.clone());
-        key(other).cmp(&key(one))
-    });
-    Ok(records)
+pub fn list(directory: &Path) -> io::Result<impl Iterator<Item = RunRecord> + use<>> {
+    // A name has only the second in which its run began.
+    Ok(paths_by_second(directory)?.into_values().rev().flat_map(|paths| {
+        let mut records: Vec<RunRecord> =
+            paths.iter().filter_map(|path| read(path, |_, _| {}).ok()).collect();
+        records.sort_by_key(|record| Reverse((record.began_unix_ms, record.beginning.id.clone())));
+        records
+    }))
+}
+
+/// Deletes the journals that are older than [`KEPT_SECONDS`], except for the last [`KEPT_RUNS`]. Their number
+/// protects them from a wrong clock.
+pub fn expire(directory: &Path, now_unix_s: u64) -> io::Result<()> {
+    let paths = paths_by_second(directory)?.into_iter().rev();
+    let paths = paths.flat_map(|(second, paths)| paths.into_iter().map(move |path| (second, path)));
+    let mut expired = paths
+        .skip(KEPT_RUNS)
+        .filter(|(second, _)| (1..now_unix_s.saturating_sub(KEPT_SECONDS)).contains(second));
+    expired.try_for_each(|(_, path)| fs::remove_file(path))
+}
+
+fn paths_by_second(directory: &Path) -> io::Result<BTreeMap<u64, Vec<PathBuf>>> {
+    let mut paths = BTreeMap::<u64, Vec<PathBuf>>::new();
+    for path in journal_paths(directory)? {
+        paths.entry(record_from_file_name(&path).began_unix_ms / 1000).or_default().push(path);
+    }
+    Ok(paths)
 }
 
 /// Returns the run whose ID equals or starts with `id`, or that has a step with this ID. `last`
@@ -95,7 +118,7 @@ pub fn load_run(directory: &Path, id: &str) -> io::Result<Option<RunHistory>> {
     let mut paths = journal_paths(directory)?;
     let has_prefix = |path: &PathBuf| run_id_from_path(path).is_some_and(|it| it.starts_with(id));
     if id == "last" {
-        let Some(newest) = list(directory)?.into_iter().next() else { return Ok(None) };
+        let Some(newest) = list(directory)?.next() else { return Ok(None) };
         paths.retain(|path| run_id_from_path(path) == Some(&newest.beginning.id));
     } else if paths.iter().any(|path| run_id_from_path(path) == Some(id)) {
         paths.retain(|path| run_id_from_path(path) == Some(id));
@@ -234,9 +257,9 @@ mod tests {
     fn outcome_is_running_ok_failed_or_died() {
         let dir = tempfile::tempdir().unwrap();
         let runs = dir.path().join("runs");
-        assert!(list(&runs).unwrap().is_empty());
+        assert!(list(&runs).unwrap().next().is_none());
         let outcomes = || -> Vec<_> {
-            let mut paths = list(&runs).unwrap();
+            let mut paths = Vec::from_iter(list(&runs).unwrap());
             paths.sort_by(|one, other| one.beginning.id.cmp(&other.beginning.id));
             paths.into_iter().map(|record| (record.beginning.id, record.outcome)).collect()
         };
@@ -270,9 +293,9 @@ mod tests {
             step.event(&Event::Run { id: id.to_owned(), playbook: String::new(), check: false });
             step.end(&JournalFooter::default());
         }
-        assert_eq!(list(dir.path()).unwrap()[0].outcome, RunStatus::Running);
+        assert_eq!(list(dir.path()).unwrap().next().unwrap().outcome, RunStatus::Running);
         journal.end(&JournalFooter { exit: 2, message: Some("s1 is not ready".to_owned()) });
-        assert_eq!(list(dir.path()).unwrap().len(), 1);
+        assert_eq!(list(dir.path()).unwrap().count(), 1);
         let history = load_run(dir.path(), "105-1-3").unwrap().unwrap();
         assert_eq!((history.events.len(), history.record.exit), (2, Some(2)));
     }
@@ -291,5 +314,17 @@ mod tests {
         assert_eq!(history.record.beginning.what, "site.yml (built in)");
         assert_eq!(history.record.began_unix_ms, 1_700_000_000_000);
         assert_eq!((history.record.outcome, history.record.check), (RunStatus::Died, true));
+    }
+
+    #[test]
+    fn only_journals_that_are_old_and_not_among_the_last_expire() {
+        let dir = tempfile::tempdir().unwrap();
+        for second in 1..=1010 {
+            File::create(dir.path().join(format!("{second}-7.jsonl"))).unwrap();
+        }
+        for (now, oldest) in [(KEPT_SECONDS, 1), (KEPT_SECONDS + 5, 5), (u64::MAX, 11)] {
+            expire(dir.path(), now).unwrap();
+            assert_eq!(list(dir.path()).unwrap().last().unwrap().began_unix_ms, oldest * 1000);
+        }
     }
 }

@@ -135,8 +135,7 @@ fn acknowledge_warnings(context: &Context, inventory: &Inventory, findings: &mut
 
 /// Warns if this control node's last run on the cluster was killed.
 fn interrupted_run(inventory: &Inventory) -> Option<Problem> {
-    let runs = journal::list(Some(&inventory.cluster_name), usize::MAX).ok()?;
-    let run = runs.into_iter().find(|run| !run.check)?;
+    let run = journal::list(Some(&inventory.cluster_name)).ok()?.find(|run| !run.check)?;
     let message = format!("the last run, `{}`, was interrupted", run.beginning.what);
     let problem = Problem::warning(Check::Settings, "interrupted", message)
         .with_impact("an unfinished operation may have changed only some of the hosts")
