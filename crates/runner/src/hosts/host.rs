@@ -1,6 +1,6 @@
 //! The per-host state of a run: sessions, observed state and progress.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 
 use k3sup_rs_ansible::modules::{HostState, ModulePlan};
@@ -18,6 +18,7 @@ use super::invalidation::altered_by;
 use super::quick_change::path_of_quick_change;
 use super::reconnect::{ChangeOutcome, LockEffect};
 use super::run_files::HostRunFiles;
+use super::stale_reads::StaleReads;
 use crate::context::RunContext;
 use crate::event::HostRecap;
 use crate::execution::job::Job;
@@ -41,8 +42,7 @@ pub struct HostRun {
     disconnects: u32,
     /// The observed state of the host.
     pub host_state: HostState,
-    /// The reads whose results are stale. The next request repeats them.
-    stale: BTreeSet<StaleRead>,
+    pub(super) stale: StaleReads,
     /// Whether the current task may have had effects on any host, apart from its `changes`.
     pub(super) has_unknown_effects: bool,
     /// The variables from `include_vars`.
@@ -121,22 +121,6 @@ pub struct HostRun {
     pub recap: HostRecap,
 }
 
-/// A stale read with a sort key, which makes requests deterministic.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct StaleRead(String, Read);
-
-impl PartialOrd for StaleRead {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for StaleRead {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        self.0.cmp(&other.0)
-    }
-}
-
 impl HostRun {
     pub(crate) fn new(fleet: FleetHost, distribution: Distribution, observe_only: bool) -> Self {
         let recap = HostRecap { host: fleet.name.clone(), ..HostRecap::default() };
@@ -147,7 +131,7 @@ impl HostRun {
             locks: BTreeMap::new(),
             disconnects: 0,
             host_state: HostState::default(),
-            stale: BTreeSet::new(),
+            stale: StaleReads::default(),
             has_unknown_effects: false,
             included_vars: Arc::default(),
             registered_vars: Arc::default(),
@@ -308,7 +292,7 @@ impl HostRun {
         })
     }
 
-    /// Performs `reads` and all stale reads in one round trip.
+    /// Performs `reads` and stale reads in one round trip. The hooks of a built-in playbook rely on all of those.
     pub async fn read(
         &mut self,
         context: &RunContext<'_>,
@@ -321,13 +305,12 @@ impl HostRun {
             self.invalidate_files();
             self.invalidate_where(|read| *read == Read::Facts || *read == umask);
         }
-        let mut pending_reads: Vec<Read> = Vec::new();
-        let stale = std::mem::take(&mut self.stale).into_iter().map(|stale| stale.1);
-        for read in reads.into_iter().chain(stale) {
-            if !self.host_state.has(&read) && !pending_reads.contains(&read) {
-                pending_reads.push(read);
-            }
-        }
+        let stale = match self.play {
+            Some(_) => self.stale.take_next(&reads),
+            None => self.stale.take_all(),
+        };
+        let (mut pending_reads, mut seen) = ([reads, stale].concat(), HashSet::new());
+        pending_reads.retain(|read| !self.host_state.has(read) && seen.insert(read.clone()));
         if pending_reads.is_empty() {
             return Ok(());
         }
@@ -350,6 +333,7 @@ impl HostRun {
             });
         }
         for (read, response) in pending_reads.into_iter().zip(responses) {
+            self.stale.refresh(&read);
             self.record_observation(read, response);
         }
         Ok(())
@@ -463,6 +447,7 @@ impl HostRun {
         } else {
             session.change_then_read(changes, reads.clone()).await.map(|(responses, observed)| {
                 for (read, response) in reads.into_iter().zip(observed) {
+                    self.stale.refresh(&read);
                     self.record_observation(read, response);
                 }
                 responses
@@ -501,8 +486,7 @@ impl HostRun {
         if self.play.is_none() || !self.was_observed_as(user) || !changes.iter().all(is_quick) {
             return Vec::new();
         }
-        let stale = self.stale.iter().map(|stale| &stale.1);
-        stale.filter(|read| reads_files(read) && !self.host_state.has(read)).cloned().collect()
+        self.stale.next_files().into_iter().filter(|read| !self.host_state.has(read)).collect()
     }
 
     /// Applies idempotent `changes`, retrying if the connection is lost.
@@ -564,7 +548,7 @@ impl HostRun {
         self.host_state.forget(|read| {
             let is_stale = is_stale(read);
             if is_stale && is_cheap(read) {
-                stale.insert(StaleRead(format!("{read:?}"), read.clone()));
+                stale.insert(read);
             }
             is_stale
         });

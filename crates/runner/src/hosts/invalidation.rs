@@ -96,6 +96,7 @@ impl HostRun {
     }
 
     fn invalidate_all(&mut self) {
+        self.stale.narrow();
         self.invalidate_where(|read| !is_refreshed_on_demand(read));
     }
 

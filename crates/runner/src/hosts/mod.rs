@@ -11,3 +11,4 @@ pub(crate) mod quick_change;
 pub mod reconnect;
 pub mod run_files;
 pub(crate) mod ssh_arguments;
+mod stale_reads;
