@@ -2,6 +2,7 @@
 
 mod conditions;
 mod keywords;
+mod merged_facts;
 mod prepare;
 
 use std::collections::BTreeMap;

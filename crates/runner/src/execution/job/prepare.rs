@@ -7,6 +7,7 @@ use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::playbook::{Inherited, VarLayer};
 use k3sup_rs_template::{TemplateError, Vars};
 
+use super::merged_facts::MergedFacts;
 use super::{EvaluatedKeywords, ItemOutcome, ItemStage, Job, JobItem, TaskContext};
 use crate::execution::items::{LoopCursor, LoopIteration, loop_iterations, render_label};
 use crate::execution::local_actions;
@@ -26,12 +27,23 @@ impl<'run, H: Hooks<'run>> TaskContext<'_, 'run, H> {
             Err(job) => return vec![*job],
         };
         let mut jobs: Vec<Job> = Vec::new();
+        let mut merged = MergedFacts::for_task(&self.run.context, step);
         while let Some(mut job) = self.prepare_next(&mut cursor, step) {
             cursor.advance(&self.run.context, step, &mut job);
+            if let (Some(merged), Some(host), [item]) =
+                (&mut merged, self.run.hosts.get(owner), job.items.as_mut_slice())
+            {
+                merged.take_from(item);
+                item.vars =
+                    self.step_vars(host, step, &VarLayer::new(), item.iteration.vars.clone());
+            }
             match jobs.last_mut().filter(|last| last.shares_session_with(&job)) {
                 Some(last) => last.items.append(&mut job.items),
                 None => jobs.push(job),
             }
+        }
+        if let Some(merged) = merged {
+            merged.give_back(&mut jobs);
         }
         jobs
     }
