@@ -417,3 +417,26 @@ async fn an_observation_lists_each_kind_once() {
         assert!(reads.windows(2).all(|pair| pair[0] != pair[1]), "{query:?}: {reads:#?}");
     }
 }
+
+#[tokio::test]
+async fn the_plan_to_prune_more_objects_lists_the_pods_no_more_often() {
+    let mut counts = Vec::new();
+    for count in [10, 100] {
+        let names: Vec<String> = (0..count).map(|index| format!("m{index}")).collect();
+        let fields = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "managedFields": [{ "manager": "k3sup-rs" }] } });
+        let add =
+            |objects: Objects, name| objects.with(&format!("/api/v1/configmaps/{name}"), &fields);
+        let entry = |name| json!({ "apiVersion": "v1", "kind": "ConfigMap", "namespace": "shop", "name": name, "created": true });
+        let ledger =
+            json!({ "data": { "objects": Json::from_iter(names.iter().map(entry)).to_string() } });
+        let objects = names
+            .iter()
+            .fold(cluster(), add)
+            .with("/api/v1/configmaps/k3sup-rs-manifests", &ledger);
+        let plan = Instruction::Query(ApiQuery::ManifestSet(ManifestSet::new(Vec::new())));
+        let (answer, reads) = run(&plan, &objects, None).await;
+        assert_eq!(answer.matches("would be deleted").count(), count, "{answer}");
+        counts.push(reads.iter().filter(|read| read.contains("pods")).count());
+    }
+    assert!(counts[0] > 0 && counts[0] == counts[1], "{counts:?}");
+}

@@ -11,7 +11,7 @@ use super::consequences::has_ready_daemon;
 use super::ledger::{Entry, Ledger};
 use super::planning::unknown_kind;
 use super::prediction::{Preparation, changes_specification};
-use super::pruning::{StaleObject, stale_objects};
+use super::pruning::{self, StaleObject, stale_objects};
 use super::readers::{self, Readings};
 use super::rejections::predecessor_remedy;
 use super::releases::{Releases, name_of};
@@ -103,14 +103,7 @@ async fn apply_recorded(
         releases.postpone_until_ready(&mut stale);
     }
     Box::pin(successors::wait(client, desired, &mut stale, timeout)).await?;
-    for object in stale.iter().rev() {
-        if object.is_deleted() {
-            // A Job would orphan its pods by default.
-            let path = format!("{}?propagationPolicy=Background", object.path);
-            retry(|| client.delete(&path)).await?;
-        }
-        warnings.extend(object.message("was deleted"));
-    }
+    Box::pin(pruning::delete(client, &stale, warnings)).await?;
     stale.retain(StaleObject::is_postponed);
     ledger.entries.retain(|entry| {
         desired.iter().any(|object| object.name == entry.name)
@@ -134,11 +127,14 @@ async fn record<'a>(
     let mut ledger = recorded.clone();
     ledger.empty_sources = ledger.next_empty_sources(&set.empty_sources, ledger.entries.is_empty());
     let mut discovery = Discovery::new(client);
-    for Desired { name, manifest, .. } in &desired {
+    let mut new: Vec<_> = desired.iter().map(|object| &object.name).collect();
+    new.retain(|name| ledger.entry_mut(name).is_none());
+    for (found, name) in super::listing::find_all(client, new.clone()).await?.into_iter().zip(new) {
         if ledger.entry_mut(name).is_none() {
-            let created = find(client, &mut discovery, name).await?.is_none();
-            ledger.entries.push(Entry::new(name.clone(), created));
+            ledger.entries.push(Entry::new(name.clone(), found.is_none()));
         }
+    }
+    for Desired { name, manifest, .. } in &desired {
         if let Some(entry) = ledger.entry_mut(name) {
             entry.name = name.clone();
             entry.secret |= manifest.is_secret;

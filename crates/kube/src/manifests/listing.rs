@@ -2,16 +2,43 @@
 
 use std::collections::BTreeMap;
 
-use futures::StreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
+use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::text;
+use crate::discovery::{Discovery, ObjectName};
 use crate::{Client, escape};
 
 /// The number of objects in a collection from which it is listed.
 const OBJECTS_MIN: usize = 4;
 
 const LISTS_AT_ONCE: usize = 4;
+
+/// The number of requests for single objects that are sent together.
+pub(super) const CONCURRENCY: usize = 16;
+
+/// Returns the path and the contents of each of `names`, if it exists.
+pub(super) async fn find_all(
+    client: &Client,
+    names: Vec<&ObjectName>,
+) -> Result<Vec<Option<(String, Json)>>, ApiError> {
+    let (mut discovery, mut paths) = (Discovery::new(client), Vec::new());
+    for name in names {
+        paths.push(discovery.path(name).await?);
+    }
+    let mut listed = prefetch(client, &paths).await;
+    let mut reads = Vec::new();
+    for path in paths {
+        let known = path.as_ref().and_then(|path| listed.remove(path));
+        reads.push(async move {
+            let Some(path) = path else { return Ok(None) };
+            let live = if known.is_some() { known } else { client.find(&path).await? };
+            Ok(live.map(|live| (path, live)))
+        });
+    }
+    futures::stream::iter(reads).buffered(CONCURRENCY).try_collect().await
+}
 
 /// Returns some of the objects at `paths`, by their paths. The caller must ask for the others.
 pub(super) async fn prefetch(client: &Client, paths: &[Option<String>]) -> BTreeMap<String, Json> {

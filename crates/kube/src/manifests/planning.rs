@@ -22,9 +22,6 @@ use crate::client::is_transient;
 use crate::discovery::Discovery;
 use crate::{Client, ClusterObjects, escape};
 
-/// The number of objects that are compared in parallel.
-const CONCURRENCY: usize = 16;
-
 /// A namespace that every cluster has, and whose objects a manifest is unlikely to collide with.
 const EMPTY_NAMESPACE: &str = "kube-node-lease";
 
@@ -303,7 +300,7 @@ async fn compare_all<'a>(
         let live = path.as_ref().and_then(|path| listed.remove(path));
         requests.push(compare(client, desired, path, live));
     }
-    futures::stream::iter(requests).buffered(CONCURRENCY).try_collect().await
+    futures::stream::iter(requests).buffered(super::listing::CONCURRENCY).try_collect().await
 }
 
 async fn compare<'a>(

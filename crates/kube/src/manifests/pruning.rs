@@ -2,16 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use futures::future::join_all;
 use k3sup_rs_protocol::{ApiError, EmptySource, ObjectChange, ObjectChangeKind};
 use serde::Deserialize as _;
 use serde_json::{Value as Json, json};
 
 use super::dependents::{self, HELM_POLICY, HELM_RELEASE, Metadata, PartialObject};
-use super::ledger::Ledger;
-use super::references::{object_that_needs, pod_that_needs};
-use super::{Desired, FIELD_MANAGER, items, text, uid};
+use super::ledger::{Entry, Ledger};
+use super::references::Users;
+use super::{Desired, FIELD_MANAGER, items, listing, text, uid};
 use crate::Client;
-use crate::discovery::{Discovery, ObjectName};
+use crate::client::retry;
+use crate::discovery::ObjectName;
 
 /// The kinds whose deletion destroys objects or data that the inventory does not describe.
 pub const PROTECTED_KINDS: [&str; 6] = [
@@ -127,13 +129,12 @@ pub(super) async fn stale_objects(
     empty_sources: &[EmptySource],
     mut staying: BTreeSet<String>,
 ) -> Result<Vec<StaleObject>, ApiError> {
-    let (mut discovery, mut stale) = (Discovery::new(client), Vec::new());
-    for entry in &ledger.entries {
-        if desired.iter().any(|other| other.name.is_same(&entry.name)) {
-            continue;
-        }
-        let (path, live) =
-            super::find(client, &mut discovery, &entry.name).await?.unwrap_or_default();
+    let is_desired = |entry: &&Entry| desired.iter().any(|other| other.name.is_same(&entry.name));
+    let entries: Vec<&Entry> = ledger.entries.iter().filter(|entry| !is_desired(entry)).collect();
+    let names = entries.iter().map(|entry| &entry.name).collect();
+    let (found, mut stale) = (listing::find_all(client, names).await?, Vec::new());
+    for (entry, found) in entries.into_iter().zip(found) {
+        let (path, live) = found.unwrap_or_default();
         let fate = if live.is_null() || staying.contains(&uid(&live)) {
             Fate::Forget
         } else if let Some(source) = ledger.possible_source(empty_sources, &entry.name)
@@ -155,10 +156,10 @@ pub(super) async fn stale_objects(
             staying.insert(uid(&object.live));
         }
     }
-    let listing = dependents::list_owned(client, &owners).await;
+    let all_owned = dependents::list_owned(client, &owners).await;
     let mut leaving = BTreeSet::new();
     for object in stale.iter_mut().filter(|object| object.is_deleted()) {
-        let owned = listing.as_ref().map(|all| dependents::of(&object.live, all));
+        let owned = all_owned.as_ref().map(|all| dependents::of(&object.live, all));
         object.fate = match &owned {
             Ok(owned) => fate_of_owner(owned, &staying),
             Err(error) => Fate::Postpone(format!("cannot list the objects that it owns: {error}")),
@@ -168,18 +169,44 @@ pub(super) async fn stale_objects(
             leaving.insert(uid(&object.live));
         }
     }
+    let mut users = Users::new(client, &leaving);
     // The old pods of a rollout keep serving until the new ones work, and may have to restart.
     for object in stale.iter_mut().filter(|object| object.is_deleted()) {
         let name = ObjectName::of(&object.live);
-        let user = match pod_that_needs(client, &name, &leaving).await? {
+        let user = match users.pod_that_needs(&name).await? {
             Some(pod) => Some(format!("pod {pod}")),
-            None => Box::pin(object_that_needs(client, &name, &leaving, desired)).await?,
+            None => Box::pin(users.object_that_needs(&name, desired)).await?,
         };
         if let Some(user) = user {
             object.fate = Fate::Postpone(format!("the {user} still uses it"));
         }
     }
     Ok(stale)
+}
+
+/// Deletes those of `stale` whose fate that is, in the reverse order of their creation. `messages` name each
+/// object that has met its fate, even after an error.
+pub(super) async fn delete(
+    client: &Client,
+    stale: &[StaleObject],
+    messages: &mut Vec<String>,
+) -> Result<(), ApiError> {
+    let of_one_kind = stale.chunk_by(|one, next| one.name.kind == next.name.kind).rev();
+    for objects in of_one_kind.flat_map(|objects| objects.rchunks(listing::CONCURRENCY)) {
+        let results = join_all(objects.iter().rev().map(|object| delete_one(client, object))).await;
+        messages.extend(results.iter().flatten().flatten().cloned());
+        results.into_iter().try_for_each(|result| result.map(drop))?;
+    }
+    Ok(())
+}
+
+async fn delete_one(client: &Client, object: &StaleObject) -> Result<Option<String>, ApiError> {
+    if object.is_deleted() {
+        // A Job would orphan its pods by default.
+        let path = format!("{}?propagationPolicy=Background", object.path);
+        retry(|| client.delete(&path)).await?;
+    }
+    Ok(object.message("was deleted"))
 }
 
 /// Leaves the deletions among `stale` to a later run.

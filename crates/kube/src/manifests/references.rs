@@ -1,6 +1,7 @@
 //! Finds the pods, workloads and Ingresses that need an object.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
@@ -87,43 +88,68 @@ pub(super) fn template_pointer(workload: &Json) -> &'static str {
     }
 }
 
-/// Returns a pod that refers to `object`, unless it has ended or its UID is among the `leaving`.
-pub(super) async fn pod_that_needs(
-    client: &Client,
-    object: &ObjectName,
-    leaving: &BTreeSet<String>,
-) -> Result<Option<String>, ApiError> {
-    if fields_for(&object.kind).is_empty() || !object.group().is_empty() {
-        return Ok(None);
-    }
-    let pods: Vec<Json> = client.list(&pods_path(&object.namespace)).await?;
-    let pod = pods.iter().find(|pod| {
-        !leaving.contains(&uid(pod))
-            && pod.pointer("/metadata/deletionTimestamp").is_none()
-            && !matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
-            && pod.get("spec").is_some_and(|spec| refers_to(spec, object))
-    });
-    Ok(pod.map(|pod| text(pod, "/metadata/name").to_owned()))
+/// Finds what still needs the objects that are to be deleted. It lists each kind once per namespace.
+pub(super) struct Users<'a> {
+    client: &'a Client,
+    /// The UIDs of the objects that are deleted too.
+    leaving: &'a BTreeSet<String>,
+    pods: BTreeMap<String, Vec<Json>>,
+    objects: BTreeMap<(Kinds, String), Vec<NextObject>>,
 }
 
-/// Returns a workload whose next pod refers to `object`, or an Ingress that leads to it, as `Kind name`.
-pub(super) async fn object_that_needs(
-    client: &Client,
-    object: &ObjectName,
-    leaving: &BTreeSet<String>,
-    desired: &[Desired<'_>],
-) -> Result<Option<String>, ApiError> {
-    let kinds = match (object.group(), object.kind.as_str()) {
-        ("", "Service") => INGRESSES,
-        ("", kind) if !fields_for(kind).is_empty() => WORKLOADS,
-        _ => return Ok(None),
-    };
-    let users = next_objects(client, kinds, &object.namespace, leaving, desired).await?;
-    let needs_it = |user: &NextObject| {
-        pod_spec(&user.object).is_some_and(|spec| refers_to(spec, object))
-            || backends(&user.object).any(|it| text(it, "/name") == object.name)
-    };
-    Ok(users.into_iter().find(needs_it).map(|it| it.name))
+impl<'a> Users<'a> {
+    pub(super) fn new(client: &'a Client, leaving: &'a BTreeSet<String>) -> Self {
+        Self { client, leaving, pods: BTreeMap::new(), objects: BTreeMap::new() }
+    }
+
+    /// Returns a pod that refers to `object`, and has not ended.
+    pub(super) async fn pod_that_needs(
+        &mut self,
+        object: &ObjectName,
+    ) -> Result<Option<String>, ApiError> {
+        if fields_for(&object.kind).is_empty() || !object.group().is_empty() {
+            return Ok(None);
+        }
+        let pods = match self.pods.entry(object.namespace.clone()) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let mut pods: Vec<Json> = self.client.list(&pods_path(&object.namespace)).await?;
+                pods.retain(|pod| {
+                    !self.leaving.contains(&uid(pod))
+                        && pod.pointer("/metadata/deletionTimestamp").is_none()
+                        && !matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
+                });
+                entry.insert(pods)
+            }
+        };
+        let pod =
+            pods.iter().find(|pod| pod.get("spec").is_some_and(|spec| refers_to(spec, object)));
+        Ok(pod.map(|pod| text(pod, "/metadata/name").to_owned()))
+    }
+
+    /// Returns a workload whose next pod refers to `object`, or an Ingress that leads to it, as `Kind name`.
+    pub(super) async fn object_that_needs(
+        &mut self,
+        object: &ObjectName,
+        desired: &[Desired<'_>],
+    ) -> Result<Option<String>, ApiError> {
+        let kinds = match (object.group(), object.kind.as_str()) {
+            ("", "Service") => INGRESSES,
+            ("", kind) if !fields_for(kind).is_empty() => WORKLOADS,
+            _ => return Ok(None),
+        };
+        let users = match self.objects.entry((kinds, object.namespace.clone())) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(
+                next_objects(self.client, kinds, &object.namespace, self.leaving, desired).await?,
+            ),
+        };
+        let needs_it = |user: &&NextObject| {
+            pod_spec(&user.object).is_some_and(|spec| refers_to(spec, object))
+                || backends(&user.object).any(|backend| text(backend, "/name") == object.name)
+        };
+        Ok(users.iter().find(needs_it).map(|user| user.name.clone()))
+    }
 }
 
 /// Returns the fields, at any depth of a pod's specification, that name an object of `kind`.

@@ -13,7 +13,7 @@ use crate::client::POLL_INTERVAL;
 use crate::discovery::{Discovery, ObjectName};
 use crate::manifests::dependents::{self, HELM_POLICY, PartialObject};
 use crate::manifests::pruning::{Fate, StaleObject, fate_of_owner, reason_to_keep};
-use crate::manifests::references::pod_that_needs;
+use crate::manifests::references::Users;
 use crate::manifests::services::{Staying, find_taken_port};
 use crate::manifests::successors::{check_selector, selects};
 use crate::manifests::{find, text, uid};
@@ -160,8 +160,9 @@ impl Releases<'_> {
         let dependents = live.iter().flat_map(|object| dependents::of(object, &owned));
         let leaving =
             dependents.map(|it| it.metadata.uid.clone()).chain(live.iter().map(uid)).collect();
+        let mut users = Users::new(self.client, &leaving);
         for name in live.iter().map(ObjectName::of) {
-            if let Some(pod) = pod_that_needs(self.client, &name, &leaving).await? {
+            if let Some(pod) = users.pod_that_needs(&name).await? {
                 return Ok(Fate::Postpone(format!("the pod {pod} still uses {name}")));
             }
         }
