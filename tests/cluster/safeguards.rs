@@ -253,5 +253,26 @@ fn doctor_predicts_what_up_refuses() {
         let output = run(command);
         assert!(output.contains("is the relative path snapshots"), "{command}: {output}");
     }
-    assert!(!shown(&lab.run(["doctor", "-i", lab.inventory_path()])).contains("refuse"));
+    let doctor = || shown(&lab.run(["doctor", "-i", lab.inventory_path()]));
+    assert!(!doctor().contains("refuse"));
+
+    let history = lab.host_dir("server1").join("etc/k3sup/k3sup-history.json");
+    std::fs::remove_file(&history).unwrap();
+    std::fs::create_dir(&history).unwrap();
+    for output in [doctor(), shown(&lab.run(["up", "-i", lab.inventory_path()]))] {
+        assert!(output.contains("cannot check the state of the nodes"), "{output}");
+    }
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn a_node_whose_drop_in_cannot_be_read_is_not_restarted() {
+    let lab = Lab::new(1, 0);
+    lab.up(&[]);
+    let directory = lab.host_dir("server1").join("etc/k3sup/config.yaml.d");
+    std::fs::create_dir_all(&directory).unwrap();
+    std::os::unix::fs::symlink("loop.yaml", directory.join("loop.yaml")).unwrap();
+    let output = lab.run(["restart", "-i", lab.inventory_path()]);
+    assert_eq!(output.status.code(), Some(6), "{}", shown(&output));
+    assert!(shown(&output).contains("loop.yaml"), "{}", shown(&output));
 }

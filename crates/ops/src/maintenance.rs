@@ -45,8 +45,8 @@ pub async fn reboot(context: &Context, request: RebootRequest) -> Result<(), Fai
         (PlaybookRun::maintenance("reboot.yml"), " that need it")
     };
     let (targets, name) =
-        (context.options.limit.as_deref().unwrap_or("hosts"), &inventory.cluster_name);
-    let question = format!("Reboot the {targets} of cluster {name}{qualifier}, one after another?");
+        (context.options.limit.as_deref().unwrap_or("the hosts"), &inventory.cluster_name);
+    let question = format!("Reboot {targets} of cluster {name}{qualifier}, one after another?");
     OperationRequest::new(context, OperationSpec::REBOOT, &inventory)
         .with_arguments(request.all.then_some("--all"))
         .run(async |operation| {
@@ -65,9 +65,9 @@ pub async fn upgrade_os(context: &Context, request: OsUpgradeRequest) -> Result<
     let mut inventory = context.inventory()?;
     inventory.set_extra("reboot_never", request.no_reboot);
     let (targets, name) =
-        (context.options.limit.as_deref().unwrap_or("hosts"), &inventory.cluster_name);
+        (context.options.limit.as_deref().unwrap_or("the hosts"), &inventory.cluster_name);
     let reboot = if request.no_reboot { "" } else { ", with reboots where they are needed" };
-    let question = format!("Upgrade all packages of the {targets} of cluster {name}{reboot}?");
+    let question = format!("Upgrade all packages of {targets} of cluster {name}{reboot}?");
     let playbook = PlaybookRun::of(OperationSpec::OS_UPGRADE, "os-upgrade.yml");
     OperationRequest::new(context, OperationSpec::OS_UPGRADE, &inventory)
         .with_arguments(request.no_reboot.then_some("--no-reboot"))

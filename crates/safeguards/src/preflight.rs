@@ -127,7 +127,14 @@ async fn predict_refusals(
     };
     // The cluster works as it is, whatever a change of it would meet.
     let severity = if is_doctor { Severity::Warning } else { Severity::Bad };
-    rules::predict(run, &intent, &[rules::INVENTORY, rules::HOSTS, rules::RESTARTS], severity).await
+    // `up` stops at the first of these stages that refuses.
+    for lists in [&[rules::STATE][..], &[rules::HOSTS], &[rules::INVENTORY, rules::RESTARTS]] {
+        let refusals = rules::predict(run, &intent, lists, severity).await;
+        if !refusals.is_empty() {
+            return refusals;
+        }
+    }
+    Vec::new()
 }
 
 /// Drops the failed probes of hosts whose firewall `up` is going to open.

@@ -222,8 +222,8 @@ pub(super) async fn admit(
         observation = Observation::of(run);
     }
     for (host, records) in &observation.records {
-        for path in &records.unreadable {
-            run.context.warn(format!("{host}: {path} cannot be read, and is ignored"));
+        for path in &records.damaged {
+            run.context.warn(format!("{host}: {path} is damaged, and is ignored"));
         }
     }
     envelope.state.lock().observed = observation.clone();

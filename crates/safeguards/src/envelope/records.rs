@@ -40,8 +40,8 @@ pub(super) struct HostRecords {
     pub(super) balancer: Option<HostIdentity>,
     pub(super) history: Option<History>,
     pub(super) digest_key: Option<DigestKey>,
-    /// The paths of the files that exist, but cannot be read.
-    pub(super) unreadable: Vec<String>,
+    /// The paths of the files whose content is not a record. A rule judges those that cannot be read.
+    pub(super) damaged: Vec<String>,
     has_directory: bool,
 }
 
@@ -95,16 +95,12 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     (file.format == FORMAT).then_some(file.content)
 }
 
-fn load<T: DeserializeOwned>(
-    host: &HostRun,
-    path: String,
-    unreadable: &mut Vec<String>,
-) -> Option<T> {
+fn load<T: DeserializeOwned>(host: &HostRun, path: String, damaged: &mut Vec<String>) -> Option<T> {
     let record = match host.host_state.answer(&file_read(path.clone()))? {
         Ok(ReadResult::File(bytes)) => decode(bytes.as_ref()?),
-        _ => None,
+        _ => return None,
     };
-    unreadable.extend(record.is_none().then_some(path));
+    damaged.extend(record.is_none().then_some(path));
     record
 }
 
@@ -124,14 +120,14 @@ impl HostRecords {
     /// Parses the results of [`Self::reads`].
     pub(super) fn of(host: &HostRun) -> Self {
         let [node, other_distribution, balancer, history, digest_key] = paths(host);
-        let mut unreadable = Vec::new();
+        let mut damaged = Vec::new();
         Self {
-            node: load(host, node, &mut unreadable),
-            other_distribution: load(host, other_distribution, &mut unreadable),
-            balancer: load(host, balancer, &mut unreadable),
-            history: load(host, history, &mut unreadable),
-            digest_key: load(host, digest_key, &mut unreadable),
-            unreadable,
+            node: load(host, node, &mut damaged),
+            other_distribution: load(host, other_distribution, &mut damaged),
+            balancer: load(host, balancer, &mut damaged),
+            history: load(host, history, &mut damaged),
+            digest_key: load(host, digest_key, &mut damaged),
+            damaged,
             has_directory: exists(host, directory(host)),
         }
     }

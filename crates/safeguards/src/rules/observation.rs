@@ -114,16 +114,22 @@ impl<'r, 'a> Observation<'r, 'a> {
         errors.first().map_or(Ok(value), |reason| Err(self.fail(host, reason)))
     }
 
-    /// Returns the state of the files and the service of a node. Its parts are independent, so one
-    /// that cannot be read is only reported: a hung disk may be the reason for a reboot.
+    /// Returns the state of the files and the service of a node. A node does not start with a setting that cannot
+    /// be read. Any other such part is only reported: a hung disk may be the reason for a reboot.
     pub(super) fn inspection(
         &self,
         host: &HostRun,
         location: &NodeLocation,
     ) -> Result<HostInspection, ReadError> {
         let depth = SurveyDepth { basics: true, node: true, ..SurveyDepth::default() };
-        let (inspection, errors) =
-            self.with_reader(host, |reader| inspect_host(self.run, host, location, depth, reader))?;
+        let ((inspection, of_settings), mut errors) = self.with_reader(host, |reader| {
+            let inspection = inspect_host(self.run, host, location, depth, reader);
+            (inspection, reader.errors_below(&location.layout.config_dir))
+        })?;
+        errors.retain(|reason| !of_settings.contains(reason));
+        for reason in &of_settings {
+            self.fail(host, reason);
+        }
         let errors = errors.into_iter().map(|reason| ReadError::new(host.name(), reason));
         self.gaps.borrow_mut().tolerated.extend(errors);
         Ok(inspection)

@@ -1,5 +1,7 @@
 //! Gives an inspection the results that are known, and collects the reads that it still needs.
 
+use std::path::Path;
+
 use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_core::fs::mounts::Mounts;
 use k3sup_rs_core::observed::{Observed, ReadError};
@@ -50,6 +52,15 @@ impl<'a> Reader<'a> {
             self.errors.push(error.message.clone());
         }
         outcome.as_ref().ok()
+    }
+
+    /// Returns the messages of the failed reads of files below `directory`.
+    pub(crate) fn errors_below(&self, directory: &str) -> Vec<String> {
+        let is_below = |read: &Read| matches!(read, Read::File { path, .. } | Read::Directory { path } if Path::new(path).starts_with(directory));
+        let reads = self.state.reads().into_iter().filter(is_below);
+        reads
+            .filter_map(|read| Some(self.state.answer(&read)?.as_ref().err()?.message.clone()))
+            .collect()
     }
 
     pub(crate) fn text(&mut self, path: &str) -> Option<String> {

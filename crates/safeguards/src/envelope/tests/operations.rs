@@ -185,7 +185,7 @@ fn a_damaged_record_is_reported_and_replaced_by_another_servers_copy() {
         file.content = Some("{".into());
     }
     project.up().unwrap();
-    assert!(project.has_warning("k3sup-history.json cannot be read"));
+    assert!(project.has_warning("k3sup-history.json is damaged"));
     assert_eq!(records(&project), before);
 }
 
