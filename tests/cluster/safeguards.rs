@@ -276,3 +276,17 @@ fn a_node_whose_drop_in_cannot_be_read_is_not_restarted() {
     assert_eq!(output.status.code(), Some(6), "{}", shown(&output));
     assert!(shown(&output).contains("loop.yaml"), "{}", shown(&output));
 }
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn up_does_not_write_into_a_directory_in_the_place_of_a_file() {
+    let lab = Lab::new(1, 0);
+    lab.up(&[]);
+    let config = lab.host_dir("server1").join("etc/k3sup/config.yaml");
+    std::fs::remove_file(&config).unwrap();
+    std::fs::create_dir(&config).unwrap();
+    let output = lab.run(lab.args("up", &["--keep-changes"]));
+    assert!(shown(&output).contains("config.yaml must be a file"), "{}", shown(&output));
+    assert_eq!(std::fs::read_dir(&config).unwrap().count(), 0);
+    lab.ok(["status", "-i", lab.inventory_path()]);
+}

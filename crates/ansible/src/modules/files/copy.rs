@@ -194,6 +194,16 @@ fn plan_file(
     let is_directory = existing.is_some_and(|existing| existing.kind == PathKind::Directory);
     let path = match name {
         _ if !is_directory && !dest.ends_with('/') => trimmed.to_owned(),
+        // The node would not find its file, although the task has succeeded.
+        Some(name)
+            if name.strip_suffix(".j2").is_some()
+                && !dest.ends_with('/')
+                && !input.is_user_playbook() =>
+        {
+            return Err(PlanError::failed(format!(
+                "{dest} must be a file, but is a directory: remove it"
+            )));
+        }
         Some(name) => join(trimmed, name),
         None => {
             let reason = format!("can not use content with a dir as dest: {dest}");
