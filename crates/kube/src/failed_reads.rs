@@ -432,7 +432,8 @@ async fn the_plan_to_prune_more_objects_lists_the_pods_no_more_often() {
         let objects = names
             .iter()
             .fold(cluster(), add)
-            .with("/api/v1/configmaps/k3sup-rs-manifests", &ledger);
+            .with("/api/v1/configmaps/k3sup-rs-manifests", &ledger)
+            .with("/apis", &json!({ "groups": [] }));
         let plan = Instruction::Query(ApiQuery::ManifestSet(ManifestSet::new(Vec::new())));
         let (answer, reads) = run(&plan, &objects, None).await;
         assert_eq!(answer.matches("would be deleted").count(), count, "{answer}");
