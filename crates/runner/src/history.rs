@@ -90,7 +90,7 @@ pub fn list(directory: &Path) -> io::Result<impl Iterator<Item = RunRecord> + us
     }))
 }
 
-/// Deletes the journals that are older than [`KEPT_SECONDS`], except for the last [`KEPT_RUNS`]. Their number
+/// Deletes the journals that are older than `KEPT_SECONDS`, except for the last `KEPT_RUNS`. Their number
 /// protects them from a wrong clock.
 pub fn expire(directory: &Path, now_unix_s: u64) -> io::Result<()> {
     let paths = paths_by_second(directory)?.into_iter().rev();
