@@ -1,5 +1,6 @@
 //! The executor's main loop: reads a request, executes its instructions and writes the response.
 
+use std::iter::Peekable;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -139,6 +140,58 @@ impl Host {
         }
     }
 
+    /// Returns the results of `changes` up to the first that fails.
+    async fn change_all(
+        &self,
+        node: &dyn NodeAdmin,
+        changes: Vec<Change>,
+        state: &mut ExecutorState,
+    ) -> Vec<HostResult<ChangeResult>> {
+        let (mut changes, mut results) = (changes.into_iter().peekable(), Vec::new());
+        while changes.peek().is_some() && results.last().is_none_or(Result::is_ok) {
+            let written = self.write_files(node, &mut changes, state).await;
+            if written.is_empty()
+                && let Some(change) = changes.next()
+            {
+                results.push(self.change(node, change, state).await);
+            }
+            results.extend(written);
+        }
+        results
+    }
+
+    /// Applies those of the next `changes` that can share their flushes, and returns their results.
+    async fn write_files(
+        &self,
+        node: &dyn NodeAdmin,
+        changes: &mut Peekable<impl Iterator<Item = Change>>,
+        state: &mut ExecutorState,
+    ) -> Vec<HostResult<ChangeResult>> {
+        // The result of a file is known only after the commit.
+        let (mut batch, mut results) = (files::FileBatch::default(), Vec::new());
+        while !matches!(results.last(), Some(Some(Err(_)))) {
+            if let Some(change) = changes.next_if(|change| batch.accepts(change)) {
+                let added = async {
+                    state.lock.check()?;
+                    batch.add(change, &mut None, &self.hashes, &mut state.expected).await
+                };
+                results.push(added.await.err().map(Err));
+            } else if let Some(change) = changes.next_if(|change| batch.may_precede_commit(change))
+            {
+                results.push(Some(self.change(node, change, state).await));
+            } else {
+                break;
+            }
+        }
+        let mut committed = batch.commit(&self.hashes).await.into_iter();
+        let mut results: Vec<_> =
+            results.into_iter().map_while(|result| result.or_else(|| committed.next())).collect();
+        results.truncate(
+            results.iter().position(Result::is_err).map_or(usize::MAX, |index| index + 1),
+        );
+        results
+    }
+
     async fn change(
         &self,
         node: &dyn NodeAdmin,
@@ -267,15 +320,9 @@ impl Host {
             }
             Request::Change(changes) => {
                 let _busy = blocking(|| Ok(busy::mark_busy())).await;
-                let mut results = Vec::with_capacity(changes.len());
-                for change in changes {
-                    let result = self.change(node, change, state).await;
-                    let has_failed = result.is_err();
-                    results.push(result);
-                    if has_failed {
-                        state.expected.clear();
-                        break;
-                    }
+                let results = self.change_all(node, changes, state).await;
+                if results.last().is_some_and(Result::is_err) {
+                    state.expected.clear();
                 }
                 Response::Changed(results)
             }

@@ -3,8 +3,10 @@
 //! All functions in this module block. Paths must be absolute and free of `..`, so that a plan
 //! shows exactly which paths are touched.
 
+mod batch;
 mod details;
 mod edit;
+mod flush;
 mod hashes;
 mod inspect;
 mod put;
@@ -22,8 +24,10 @@ use std::os::unix::fs::{
 use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+pub(crate) use batch::{FileBatch, put, put_edit};
 pub(crate) use details::{details, report};
 pub(crate) use edit::{ExpectedFile, ExpectedFiles};
+pub use flush::Flush;
 pub use hashes::HashCache;
 pub(crate) use inspect::{
     Digester, digest, free_space, glob, hash_file, list_names, part, read_file, stat,
@@ -32,7 +36,6 @@ pub(crate) use inspect::{
 use k3sup_rs_core::fs::remove_dir_all;
 use k3sup_rs_protocol::error::HostResult;
 use k3sup_rs_protocol::{Change, HostError, HostErrorKind};
-pub(crate) use put::{put, put_edit};
 use rustix::fs::{AtFlags, CWD, Gid, RenameFlags, Timespec, Timestamps, Uid};
 pub use upload::PART_SUFFIX;
 pub(crate) use upload::{PartialFile, receive};
@@ -126,11 +129,7 @@ fn parent(path: &Path) -> HostResult<&Path> {
 /// Syncs `directory` so that its entries survive a power failure.
 fn sync_directory(directory: &Path) -> HostResult<()> {
     let file = File::open(directory).map_err(io_error("open", directory))?;
-    match file.sync_all() {
-        // Some file systems do not support syncing directories.
-        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
-        other => other.map_err(io_error("sync", directory)),
-    }
+    flush::sync(&file).map_err(io_error("sync", directory))
 }
 
 /// Returns an unused temporary name in the same directory as `path`.

@@ -1,6 +1,7 @@
 //! Writes files atomically: a temporary file next to the destination is filled, given its owner,
 //! synced and then renamed into place.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -12,11 +13,11 @@ use k3sup_rs_protocol::{Change, ChangeResult, CommandSpec, FileContent, HostErro
 use time::OffsetDateTime;
 use time::macros::format_description;
 
-use super::edit::ExpectedFiles;
+use super::edit::{ExpectedFile, ExpectedFiles};
 use super::upload::{PART_SUFFIX, PartialFile};
 use super::{
     HashCache, MODE_BITS, Owner, absolute, apply_mode_and_owner, create_private, io_error, lstat,
-    parent, sync_directory, temporary_beside, xattrs,
+    parent, temporary_beside, xattrs,
 };
 use crate::commands;
 use crate::serve::blocking;
@@ -24,87 +25,104 @@ use crate::serve::blocking;
 /// A path that exists only if SELinux is enabled.
 const SELINUX: &str = "/sys/fs/selinux/enforce";
 
+/// The most paths on one command line of `restorecon`.
+const LABELS_AT_ONCE: usize = 256;
+
 /// The timeout for a `validate` command, in milliseconds.
 const VALIDATE_TIMEOUT_MS: u64 = 60_000;
 
-/// Applies [`Change::PutFile`] or [`Change::PutFileOrOverwrite`]. Uses the file in `partial` if it
-/// was uploaded for this destination.
-pub(crate) async fn put(
-    change: Change,
-    partial: &mut Option<PartialFile>,
-    hashes: &HashCache,
-) -> HostResult<ChangeResult> {
-    put_edit(change, partial, hashes, &mut ExpectedFiles::new()).await
+/// The new content of a file, in a temporary file.
+pub(super) struct StagedFile {
+    pub(super) path: String,
+    temporary: TemporaryFile,
+    expected: Option<ExpectedFile>,
+    backup: bool,
+    overwrite_with: Option<(u32, Owner)>,
+    /// The hash of a large file, for the cache.
+    sha256: Option<String>,
 }
 
-/// Like [`put`], but first compares the file with its entry in `expected`, which it takes.
-pub(crate) async fn put_edit(
-    change: Change,
-    partial: &mut Option<PartialFile>,
-    hashes: &HashCache,
-    expected: &mut ExpectedFiles,
-) -> HostResult<ChangeResult> {
-    let (change, may_overwrite) = match change {
-        Change::PutFileOrOverwrite(change) => (*change, true),
-        change => (change, false),
-    };
-    let Change::PutFile { path, content, mode, owner, group, backup, validate } = change else {
-        return Err(HostError::other("expected a `PutFile` change"));
-    };
-    let expected = expected.remove(&path);
-    let owner = Owner::resolve(owner.as_deref(), group.as_deref()).await?;
-    let destination = path.clone();
-    let sha256 = match &content {
-        FileContent::CopyOf { sha256, .. } if validate.is_empty() => Some(sha256.to_lowercase()),
-        _ => None,
-    };
-    let mut partial = partial.take_if(|partial| partial.is_for(&path));
-    if let Some(partial) = &mut partial {
-        partial.wait_for_sync().await?;
-    }
-    let temporary = blocking({
-        let (path, hashes) = (path.clone(), hashes.clone());
-        move || match write(&path, &content, partial, &hashes, mode, owner) {
-            Err(error) if may_overwrite && is_unwritable(&error) && Path::new(&path).is_file() => {
-                write_elsewhere(absolute(&path)?, &content, &hashes)
+impl StagedFile {
+    /// Writes and validates the content of `change`. Also returns the open file, which must be synced.
+    pub(super) async fn write(
+        change: Change,
+        partial: &mut Option<PartialFile>,
+        hashes: &HashCache,
+        expected: &mut ExpectedFiles,
+    ) -> HostResult<(Self, File)> {
+        let (change, may_overwrite) = match change {
+            Change::PutFileOrOverwrite(change) => (*change, true),
+            change => (change, false),
+        };
+        let Change::PutFile { path, content, mode, owner, group, backup, validate } = change else {
+            return Err(HostError::other("expected a `PutFile` change"));
+        };
+        let expected = expected.remove(&path);
+        let owner = Owner::resolve(owner.as_deref(), group.as_deref()).await?;
+        let sha256 = match &content {
+            FileContent::CopyOf { sha256, .. } if validate.is_empty() => {
+                Some(sha256.to_lowercase())
             }
-            written => written,
+            _ => None,
+        };
+        let mut partial = partial.take_if(|partial| partial.is_for(&path));
+        if let Some(partial) = &mut partial {
+            partial.wait_for_sync().await?;
         }
-    })
-    .await?;
-    run_validator(&validate, &temporary.path, &destination).await?;
-    let is_new = temporary.is_new;
-    let hashes = hashes.clone();
-    let backup_path = blocking(move || {
-        let path = absolute(&path)?;
+        let (file, temporary) = blocking({
+            let (path, hashes) = (path.clone(), hashes.clone());
+            move || match write(&path, &content, partial, &hashes, mode, owner) {
+                Err(error)
+                    if may_overwrite && is_unwritable(&error) && Path::new(&path).is_file() =>
+                {
+                    write_elsewhere(absolute(&path)?, &content, &hashes)
+                }
+                written => written,
+            }
+        })
+        .await?;
+        run_validator(&validate, &temporary.path, &path).await?;
         let overwrite_with = may_overwrite.then_some((mode, owner));
+        Ok((Self { path, temporary, expected, backup, overwrite_with, sha256 }, file))
+    }
+
+    pub(super) fn is_new(&self) -> bool {
+        self.temporary.is_new
+    }
+
+    /// Replaces the destination, if it is still as expected. `directories` get those that must be synced.
+    pub(super) fn commit(
+        self,
+        hashes: &HashCache,
+        directories: &mut BTreeSet<PathBuf>,
+    ) -> HostResult<ChangeResult> {
+        let Self { path, temporary, expected, backup, overwrite_with, sha256 } = self;
+        let path = absolute(&path)?;
         let replaced = expected.map(|file| file.compare(path, &temporary.path)).transpose()?;
-        let backup_path = move_into_place(temporary, path, backup, overwrite_with)?;
+        let backup_path = move_into_place(temporary, path, backup, overwrite_with, directories)?;
         if let Some(replaced) = replaced.flatten() {
             replaced.finish(path).map_err(io_error("write", path))?;
         }
         // With whole-second timestamps, a change by the next task could go undetected.
-        let metadata = lstat(path)?.filter(|metadata| metadata.ctime_nsec() != 0);
-        if let Some((sha256, metadata)) = sha256.zip(metadata) {
+        if let Some(sha256) = sha256
+            && let Some(metadata) = lstat(path)?.filter(|metadata| metadata.ctime_nsec() != 0)
+        {
             hashes.store(path, &metadata, &sha256);
         }
-        Ok(backup_path)
-    })
-    .await?;
-    if is_new && Path::new(SELINUX).exists() {
-        label(destination).await;
+        Ok(backup_path
+            .map_or(ChangeResult::Ok, |path| ChangeResult::Kept(path.display().to_string())))
     }
-    Ok(backup_path.map_or(ChangeResult::Ok, |path| ChangeResult::Kept(path.display().to_string())))
 }
 
-/// Applies the SELinux policy's label for `path` to a new file, which was created with its
-/// directory's label.
-async fn label(path: String) {
-    let argv = vec!["restorecon".to_owned(), path];
-    let spec = CommandSpec { argv, timeout_ms: VALIDATE_TIMEOUT_MS, ..CommandSpec::default() };
-    // If `restorecon` is missing or the policy does not cover the path, the directory's label is
-    // good enough.
-    let _ = commands::run(&spec).await;
+/// Applies the SELinux policy's labels to new files, which were created with their directory's label.
+pub(super) async fn label(paths: Vec<String>) {
+    for paths in paths.chunks(LABELS_AT_ONCE).filter(|_| Path::new(SELINUX).exists()) {
+        let argv = [&["restorecon".to_owned()], paths].concat();
+        let spec = CommandSpec { argv, timeout_ms: VALIDATE_TIMEOUT_MS, ..CommandSpec::default() };
+        // If `restorecon` is missing or the policy does not cover a path, the directory's label is
+        // good enough.
+        let _ = commands::run(&spec).await;
+    }
 }
 
 /// Runs the `validate` command on the temporary file that will replace `path`.
@@ -148,7 +166,7 @@ impl Drop for TemporaryFile {
     }
 }
 
-/// Writes the new content of `path` to a temporary file next to it and syncs that file to disk.
+/// Writes the new content of `path` to a temporary file next to it.
 fn write(
     path: &str,
     content: &FileContent,
@@ -156,7 +174,7 @@ fn write(
     hashes: &HashCache,
     mode: u32,
     owner: Owner,
-) -> HostResult<TemporaryFile> {
+) -> HostResult<(File, TemporaryFile)> {
     let path = absolute(path)?;
     let old_metadata = lstat(path)?;
     if old_metadata.as_ref().is_some_and(fs::Metadata::is_dir) {
@@ -187,8 +205,7 @@ fn write(
     }
     file.set_permissions(fs::Permissions::from_mode(mode & MODE_BITS))
         .map_err(io_error("set the mode of", path))?;
-    file.sync_all().map_err(io_error("write", path))?;
-    Ok(temporary)
+    Ok((file, temporary))
 }
 
 fn is_unwritable(error: &HostError) -> bool {
@@ -200,12 +217,12 @@ fn write_elsewhere(
     path: &Path,
     content: &FileContent,
     hashes: &HashCache,
-) -> HostResult<TemporaryFile> {
+) -> HostResult<(File, TemporaryFile)> {
     let name = temporary_beside(&std::env::temp_dir().join("content"))?;
     let mut file = create_private(&name).map_err(io_error("write", &name))?;
     let temporary = TemporaryFile { path: name, is_persisted: false, is_new: false };
     write_content(&mut file, content, hashes, path)?;
-    Ok(temporary)
+    Ok((file, temporary))
 }
 
 /// Returns whether `from` is the partial file that was uploaded for `path`.
@@ -239,6 +256,7 @@ fn move_into_place(
     path: &Path,
     backup: bool,
     overwrite_with: Option<(u32, Owner)>,
+    directories: &mut BTreeSet<PathBuf>,
 ) -> HostResult<Option<PathBuf>> {
     let is_file = lstat(path)?.is_some_and(|old_metadata| old_metadata.is_file());
     let mut backup_path = match (backup && is_file).then(|| make_backup(path, true)) {
@@ -249,7 +267,7 @@ fn move_into_place(
     match (fs::rename(&temporary.path, path), overwrite_with) {
         (Ok(()), _) => {
             temporary.is_persisted = true;
-            sync_directory(parent(path)?)?;
+            directories.insert(parent(path)?.to_owned());
         }
         (Err(_), Some((mode, owner))) if is_file => {
             // A backup that is a hard link would be overwritten too.

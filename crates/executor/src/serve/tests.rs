@@ -110,6 +110,36 @@ async fn changes_stop_at_the_first_that_fails() {
 }
 
 #[tokio::test]
+async fn files_that_share_their_flushes_take_effect_in_order() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
+    let put = |name: &str, text: &'static str| Change::PutFile {
+        path: path(name),
+        content: FileContent::Bytes(text.into()),
+        mode: 0o600,
+        owner: None,
+        group: None,
+        backup: false,
+        validate: Vec::new(),
+    };
+    let directory =
+        |name| Change::MakeDirectory { path: path(name), mode: 0o700, owner: None, group: None };
+    let mut changes = vec![put("twice", "first"), directory("many")];
+    changes.extend((0..100).map(|index| put(&format!("many/{index}"), "x")));
+    changes.extend([
+        put("twice", "second"),
+        put("gone", "x"),
+        Change::Remove { path: path("gone") },
+    ]);
+    changes.extend([put("file", "x"), directory("file/below"), put("after", "x")]);
+    let results = TestClient::greeted().await.change(changes).await;
+    assert_eq!((results.len(), results.iter().position(Result::is_err)), (107, Some(106)));
+    assert_eq!(std::fs::read_to_string(path("twice")).unwrap(), "second");
+    let count = |name| std::fs::read_dir(path(name)).unwrap().count();
+    assert_eq!((count(""), count("many")), (3, 100), "no temporary file is left");
+}
+
+#[tokio::test]
 async fn a_lost_lock_stops_every_change() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("lock").to_str().unwrap().to_owned();
