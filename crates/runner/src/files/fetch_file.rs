@@ -2,18 +2,21 @@
 //! it is complete.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use k3sup_rs_ansible::modules::{FetchItem, FetchItemKind};
 use k3sup_rs_ansible::playbook::TaskLocation;
-use k3sup_rs_protocol::{Read, ReadResult};
+use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
+use k3sup_rs_executor::files::Flush;
+use k3sup_rs_protocol::{HostError, Read, ReadResult};
 use k3sup_rs_ssh::RemoteError;
-use serde_json::{Map, Value as Json, json};
-use sha1::Digest as _;
-use tempfile::NamedTempFile;
+use serde_json::{Map, Value as Json};
+use tempfile::{NamedTempFile, TempPath};
 
+use super::checksums::Checksums;
 use super::source_files::local_destination;
 use crate::context::RunContext;
 use crate::hosts::host::HostRun;
@@ -21,132 +24,208 @@ use crate::hosts::host::HostRun;
 /// The maximum size of one read, in bytes.
 const PART_BYTES: u32 = 4 * 1024 * 1024;
 
-/// Copies `file` to the control node and returns the task's result fields, or the reason for the
-/// failure. Links below `mirror_root` are not followed. Without one, the user has named the
-/// file itself, and a link there is followed, as in Ansible.
-pub(crate) async fn fetch(
-    context: &RunContext<'_>,
-    host: &mut HostRun,
-    user: Option<&str>,
-    file: &FetchItem,
-    mirror_root: Option<&str>,
-    location: &TaskLocation,
-) -> Result<Result<Map<String, Json>, String>, RemoteError> {
-    let destination = local_destination(&file.to, location);
-    let write_error =
-        |error: std::io::Error| format!("cannot write {}: {error}", destination.display());
-    let root = mirror_root.map(|root| local_destination(root, location));
-    let is_link = matches!(file.what, FetchItemKind::Link(_));
-    let remove_links =
-        || root.as_ref().map_or(Ok(()), |root| clear_links(root, &destination, is_link));
-    if let Err(error) = remove_links() {
-        return Ok(Err(write_error(error)));
-    }
-    let sha256 = match &file.what {
-        FetchItemKind::File(sha256) | FetchItemKind::UnverifiedFile(sha256) => sha256,
-        FetchItemKind::Directory => {
-            let result = ensure_directory(&destination, file.mode).map_err(write_error);
-            return Ok(
-                result.map(|changed| Map::from_iter([("changed".to_owned(), changed.into())]))
-            );
-        }
-        FetchItemKind::Link(target) => {
-            let result = ensure_symlink(&destination, target).map_err(write_error);
-            return Ok(
-                result.map(|changed| Map::from_iter([("changed".to_owned(), changed.into())]))
-            );
-        }
-    };
-    if destination.is_dir() {
-        return Ok(Err(format!(
-            "dest is an existing directory, use a trailing slash to fetch into {}",
-            destination.display()
-        )));
-    }
-    let existing = Checksums::of_file(&destination).ok();
-    if let Some(checksums) = existing.filter(|checksums| checksums.has_sha256(sha256)) {
-        let changed = set_mode(&destination, file.mode).map_err(write_error);
-        return Ok(changed.map(|changed| checksums.into_fields(changed, &destination)));
-    }
-    let path = if root.is_some() { Ok(destination.clone()) } else { link_target(&destination) };
-    let (mut copy, path) = match path.and_then(|path| Ok((temporary_for(&path, file.mode)?, path)))
-    {
-        Ok(both) => both,
-        Err(error) => return Ok(Err(write_error(error))),
-    };
-    let mut checksums = Checksums::default();
-    loop {
-        let offset = checksums.bytes;
-        let read = Read::FilePart { path: file.from.clone(), offset, bytes_max: PART_BYTES };
-        let part = match host.read_uncached(context, user, read).await? {
-            Ok(ReadResult::File(Some(part))) if part.is_empty() => break,
-            Ok(ReadResult::File(Some(part))) => part,
-            Ok(_) => return Ok(Err(format!("{} no longer exists", file.from))),
-            Err(error) => return Ok(Err(error.message)),
-        };
-        checksums.add(&part);
-        if let Err(error) = copy.write_all(&part) {
-            return Ok(Err(write_error(error)));
-        }
-    }
-    if matches!(file.what, FetchItemKind::File(_)) && !checksums.has_sha256(sha256) {
-        return Ok(Err(format!(
-            "{} changed while it was being read; set `validate_checksum: false` to accept that",
-            file.from
-        )));
-    }
-    // Another host may have written to the same directory in the meantime.
-    let written = remove_links()
-        .and_then(|()| copy.as_file().sync_all())
-        .and_then(|()| copy.persist(path).map_err(|error| error.error))
-        .and_then(|_| set_mode(&destination, file.mode));
-    Ok(written.map(|_| checksums.into_fields(true, &destination)).map_err(write_error))
+/// The most files that share a request and a flush. Their first parts fit into one message.
+const FILES_AT_ONCE: usize = 512;
+
+/// The fields that a file adds to the task's result, or the reason for its failure.
+pub(crate) type Fetched = Result<Map<String, Json>, String>;
+
+/// Copies files from one host.
+pub(crate) struct Fetcher<'a, 'c> {
+    pub(crate) context: &'a RunContext<'c>,
+    pub(crate) host: &'a mut HostRun,
+    pub(crate) user: Option<&'a str>,
+    /// Links below it are not followed. Without it, the user has named the file itself, and a link there is
+    /// followed, as in Ansible.
+    pub(crate) mirror_root: Option<PathBuf>,
+    pub(crate) location: &'a TaskLocation,
+    /// Whether anybody sees the checksums that only the result needs.
+    pub(crate) shows_result: bool,
 }
 
-/// The checksums of the bytes that have been read.
-#[derive(Default)]
-struct Checksums {
-    bytes: u64,
-    sha256: sha2::Sha256,
-    sha1: sha1::Sha1,
-    md5: md5::Md5,
+/// What is left to do for a file.
+enum Step<T> {
+    Done(Fetched),
+    Next(T),
 }
 
-impl Checksums {
-    fn of_file(path: &Path) -> std::io::Result<Self> {
-        let mut reader = BufReader::with_capacity(1 << 18, fs::File::open(path)?);
-        let mut checksums = Self::default();
-        while let part @ [_, ..] = reader.fill_buf()? {
-            checksums.add(part);
-            let length = part.len();
-            reader.consume(length);
+/// A complete file that waits to be moved into place.
+struct Download {
+    temporary: TempPath,
+    path: PathBuf,
+    checksums: Checksums,
+}
+
+impl Fetcher<'_, '_> {
+    pub(crate) async fn fetch_all(
+        &mut self,
+        files: &[FetchItem],
+    ) -> Result<Vec<Fetched>, RemoteError> {
+        let mut results = Vec::new();
+        for files in files.chunks(FILES_AT_ONCE) {
+            results.extend(self.fetch_together(files).await?);
         }
-        Ok(checksums)
+        Ok(results)
     }
 
-    fn add(&mut self, part: &[u8]) {
-        self.bytes += part.len() as u64;
-        self.sha256.update(part);
-        self.sha1.update(part);
-        self.md5.update(part);
-    }
-
-    fn has_sha256(&self, expected: &str) -> bool {
-        hex::encode(self.sha256.clone().finalize()) == expected
-    }
-
-    /// Returns the fields of the task's result.
-    fn into_fields(self, changed: bool, destination: &Path) -> Map<String, Json> {
-        let checksum = hex::encode(self.sha1.finalize());
-        let fields = json!({
-            "changed": changed,
-            "dest": destination.to_string_lossy(),
-            "checksum": checksum,
-            "remote_checksum": checksum,
-            "md5sum": hex::encode(self.md5.finalize()),
-            "remote_md5sum": null,
+    async fn fetch_together(&mut self, files: &[FetchItem]) -> Result<Vec<Fetched>, RemoteError> {
+        let steps: Vec<Step<()>> = files.iter().map(|file| self.settle(file)).collect();
+        let needed = || files.iter().zip(&steps).filter(|(_, step)| matches!(step, Step::Next(())));
+        let share = HOST_FRAME_BYTES_MAX / 2 / needed().count().max(1);
+        let bytes_max = u32::try_from(share).map_or(PART_BYTES, |share| share.min(PART_BYTES));
+        let reads = needed().map(|(file, _)| Read::FilePart {
+            path: file.from.clone(),
+            offset: 0,
+            bytes_max,
         });
-        fields.as_object().cloned().unwrap_or_default()
+        let mut first_parts = self
+            .host
+            .read_all_uncached(self.context, self.user, reads.collect())
+            .await?
+            .into_iter();
+        let (mut flush, mut downloads) = (Flush::default(), Vec::new());
+        for (file, step) in files.iter().zip(steps) {
+            downloads.push(match step {
+                Step::Done(result) => Step::Done(result),
+                Step::Next(()) => {
+                    let first = part_of(file, first_parts.next());
+                    let download = self.download(file, first, bytes_max, &mut flush).await?;
+                    download.map_or_else(|reason| Step::Done(Err(reason)), Step::Next)
+                }
+            });
+        }
+        let flushed = flush.finish();
+        let finish = |(file, step)| match (step, &flushed) {
+            (Step::Done(result), _) => result,
+            (Step::Next(download), Ok(())) => {
+                self.install(file, download).map_err(|error| self.write_error(file, &error))
+            }
+            (Step::Next(_), Err(error)) => Err(self.write_error(file, error)),
+        };
+        Ok(files.iter().zip(downloads).map(finish).collect())
+    }
+
+    /// Deals with `file`, unless its content must be read.
+    fn settle(&self, file: &FetchItem) -> Step<()> {
+        let destination = self.destination(file);
+        let changed = |changed: bool| Map::from_iter([("changed".to_owned(), changed.into())]);
+        let result = match (self.remove_links(file), &file.what) {
+            (Err(error), _) => Err(error),
+            (_, FetchItemKind::Directory) => ensure_directory(&destination, file.mode).map(changed),
+            (_, FetchItemKind::Link(target)) => ensure_symlink(&destination, target).map(changed),
+            _ if destination.is_dir() => {
+                return Step::Done(Err(format!(
+                    "dest is an existing directory, use a trailing slash to fetch into {}",
+                    destination.display()
+                )));
+            }
+            (_, FetchItemKind::File(sha256) | FetchItemKind::UnverifiedFile(sha256)) => {
+                let existing = Checksums::of_file(&destination, self.shows_result).ok();
+                let Some(checksums) = existing.filter(|checksums| checksums.has_sha256(sha256))
+                else {
+                    return Step::Next(());
+                };
+                set_mode(&destination, file.mode)
+                    .map(|changed| checksums.into_fields(changed, &destination))
+            }
+        };
+        Step::Done(result.map_err(|error| self.write_error(file, &error)))
+    }
+
+    /// Writes `file` beside its destination. Its `first` part is the last if it has fewer than `bytes_max`.
+    async fn download(
+        &mut self,
+        file: &FetchItem,
+        first: Result<Bytes, String>,
+        mut bytes_max: u32,
+        flush: &mut Flush,
+    ) -> Result<Result<Download, String>, RemoteError> {
+        let (mut part, (mut copy, path)) = match (first, self.create_copy(file)) {
+            (Ok(part), Ok(copy)) => (part, copy),
+            (Err(reason), _) => return Ok(Err(reason)),
+            (_, Err(error)) => return Ok(Err(self.write_error(file, &error))),
+        };
+        let mut checksums = Checksums::new(self.shows_result);
+        loop {
+            let offset = checksums.bytes + part.len() as u64;
+            let is_last = part.len() < std::mem::replace(&mut bytes_max, PART_BYTES) as usize;
+            let store = move || {
+                checksums.add(&part);
+                copy.write_all(&part).map(|()| (copy, checksums))
+            };
+            let (stored, next) = if is_last {
+                (store(), None)
+            } else {
+                let read = Read::FilePart { path: file.from.clone(), offset, bytes_max };
+                let stored = tokio::task::spawn_blocking(store);
+                let next = self.host.read_uncached(self.context, self.user, read).await?;
+                (
+                    stored.await.unwrap_or_else(|error| Err(error.into())),
+                    Some(part_of(file, Some(next))),
+                )
+            };
+            (copy, checksums) = match stored {
+                Ok(stored) => stored,
+                Err(error) => return Ok(Err(self.write_error(file, &error))),
+            };
+            match next {
+                Some(Ok(next)) => part = next,
+                Some(Err(reason)) => return Ok(Err(reason)),
+                None => break,
+            }
+        }
+        if matches!(&file.what, FetchItemKind::File(sha256) if !checksums.has_sha256(sha256)) {
+            return Ok(Err(format!(
+                "{} changed while it was being read; set `validate_checksum: false` to accept that",
+                file.from
+            )));
+        }
+        let (copy, temporary) = copy.into_parts();
+        let download = flush.add(copy).map(|()| Download { temporary, path, checksums });
+        Ok(download.map_err(|error| self.write_error(file, &error)))
+    }
+
+    /// Returns an empty file, and the path that it will replace.
+    fn create_copy(&self, file: &FetchItem) -> std::io::Result<(NamedTempFile, PathBuf)> {
+        // A later entry of the same host may have put a link in the way.
+        self.remove_links(file)?;
+        let destination = self.destination(file);
+        let path =
+            if self.mirror_root.is_some() { destination } else { link_target(&destination)? };
+        Ok((temporary_for(&path, file.mode)?, path))
+    }
+
+    fn install(&self, file: &FetchItem, download: Download) -> std::io::Result<Map<String, Json>> {
+        // Another host may have written to the same directory in the meantime.
+        self.remove_links(file)?;
+        download.temporary.persist(download.path)?;
+        let destination = self.destination(file);
+        set_mode(&destination, file.mode)?;
+        Ok(download.checksums.into_fields(true, &destination))
+    }
+
+    fn destination(&self, file: &FetchItem) -> PathBuf {
+        local_destination(&file.to, self.location)
+    }
+
+    fn remove_links(&self, file: &FetchItem) -> std::io::Result<()> {
+        let Some(root) = &self.mirror_root else { return Ok(()) };
+        clear_links(root, &self.destination(file), matches!(file.what, FetchItemKind::Link(_)))
+    }
+
+    fn write_error(&self, file: &FetchItem, error: &std::io::Error) -> String {
+        format!("cannot write {}: {error}", self.destination(file).display())
+    }
+}
+
+fn part_of(
+    file: &FetchItem,
+    answer: Option<Result<ReadResult, HostError>>,
+) -> Result<Bytes, String> {
+    match answer {
+        Some(Ok(ReadResult::File(Some(part)))) => Ok(part),
+        Some(Err(error)) => Err(error.message),
+        _ => Err(format!("{} no longer exists", file.from)),
     }
 }
 

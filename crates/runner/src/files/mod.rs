@@ -1,6 +1,7 @@
 //! Files on the control node: playbooks, templates, Python modules and files for hosts.
 
 pub(crate) mod ansible_core;
+mod checksums;
 pub(crate) mod fetch_file;
 mod kubernetes_core;
 pub mod library;

@@ -18,7 +18,8 @@ use crate::execution::job::{ItemOutcome, ItemStage, JobItem};
 use crate::execution::pause_result::pause_result;
 use crate::execution::result_conditions::{apply_result_conditions, vars_with_result};
 use crate::execution::wait::{WaitLimits, pause, wait_for};
-use crate::files::fetch_file::fetch;
+use crate::files::fetch_file::Fetcher;
+use crate::files::source_files::local_destination;
 use crate::hosts::reconnect::{ChangeOutcome, already_applied, refuse_retry, remaining_plan};
 
 /// The result of sending a plan.
@@ -221,10 +222,15 @@ impl ItemRunner<'_, '_> {
         planned: &PlannedTask,
         outcome: &mut ItemOutcome,
     ) -> Result<(), RemoteError> {
-        let (root, location) = (planned.plan.mirror_root.as_deref(), &self.step.task.place);
-        for file in &planned.plan.fetched {
+        let location = &self.step.task.place;
+        let mirror_root =
+            planned.plan.mirror_root.as_ref().map(|root| local_destination(root, location));
+        let shows_result = self.step.task.register.is_some() || self.context.options.verbosity > 0;
+        let (context, host, user) = (self.context, &mut *self.host, self.user);
+        let mut fetcher = Fetcher { context, host, user, mirror_root, location, shows_result };
+        for result in Box::pin(fetcher.fetch_all(&planned.plan.fetched)).await? {
             let was_changed = outcome.changed();
-            match fetch(self.context, self.host, self.user, file, root, location).await? {
+            match result {
                 Ok(fields) => outcome.result.extend(fields),
                 Err(reason) => outcome.fail(reason),
             }
