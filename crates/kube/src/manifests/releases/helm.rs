@@ -4,6 +4,7 @@ use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -14,8 +15,9 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use serde_json::Value as Json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
+use tokio::sync::OnceCell;
 
-use super::masking;
+use super::{Releases, masking};
 use crate::client::{POLL_INTERVAL, json_as_yaml};
 use crate::discovery::ObjectName;
 use crate::manifests::{parse_as_kubectl, set_default_namespace};
@@ -30,7 +32,8 @@ pub(super) struct Helm<'a> {
     /// The directory for Helm's cache and for a chart from the control node.
     work_dir: PathBuf,
     hook_timeout: Duration,
-    _lock: File,
+    has_server_side_apply: Arc<OnceCell<bool>>,
+    lock: Arc<File>,
 }
 
 /// What a successful Helm has printed.
@@ -70,9 +73,10 @@ fn io_error(path: &Path, error: &io::Error) -> ApiError {
     ApiError::other(format!("{}: {error}", path.display()))
 }
 
-impl<'a> Helm<'a> {
+impl<'a> Releases<'a> {
     /// Waits until no Helm of an earlier run is left. Each inherits the lock.
-    pub(super) async fn lock(set: &'a HelmReleaseSet, timeout: Duration) -> Result<Self, ApiError> {
+    pub(super) async fn lock_helm(&self, timeout: Duration) -> Result<Helm<'a>, ApiError> {
+        let set = self.set;
         if !is_installed(set) {
             return Err(ApiError::other(
                 "the server has no Helm: set `helm_binary`, and run `k3sup-rs up` on all servers",
@@ -96,7 +100,28 @@ impl<'a> Helm<'a> {
         cleared
             .and_then(|()| fs::create_private_dir(&work_dir))
             .map_err(|error| io_error(&work_dir, &error))?;
-        Ok(Self { set, work_dir, hook_timeout: timeout.max(WAIT), _lock: lock })
+        Ok(Helm {
+            set,
+            work_dir,
+            hook_timeout: timeout.max(WAIT),
+            has_server_side_apply: Arc::clone(&self.has_server_side_apply),
+            lock: Arc::new(lock),
+        })
+    }
+}
+
+impl Helm<'_> {
+    /// Returns a Helm for `release` that can run beside those for others.
+    pub(super) fn for_release(&self, release: &HelmRelease) -> Result<Self, ApiError> {
+        let work_dir = self.work_dir.join(format!("{}_{}", release.namespace, release.name));
+        fs::create_private_dir(&work_dir).map_err(|error| io_error(&work_dir, &error))?;
+        Ok(Self {
+            set: self.set,
+            work_dir,
+            hook_timeout: self.hook_timeout,
+            has_server_side_apply: Arc::clone(&self.has_server_side_apply),
+            lock: Arc::clone(&self.lock),
+        })
     }
 
     /// Returns the objects of a revision, without hooks.
@@ -132,8 +157,11 @@ impl<'a> Helm<'a> {
     }
 
     pub(super) async fn has_server_side_apply(&self) -> Result<bool, ApiError> {
-        let version = self.run(self.command("default", &["version", "--short"]), None).await?;
-        Ok(!version.stdout.starts_with("v3."))
+        let ask = || async {
+            let version = self.run(self.command("default", &["version", "--short"]), None).await?;
+            Ok(!version.stdout.starts_with("v3."))
+        };
+        self.has_server_side_apply.get_or_try_init(ask).await.copied()
     }
 
     pub(super) async fn uninstall(&self, name: &ObjectName) -> Result<(), ApiError> {

@@ -13,14 +13,15 @@ mod removal;
 mod revision;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k3sup_rs_protocol::{ApiBody, ApiError, ApiVerb, HelmRelease, HelmReleaseSet};
 use serde_json::{Value as Json, json};
+use tokio::sync::OnceCell;
 
-use self::helm::Helm;
 pub use self::history::digest as release_digest;
 use self::history::{History, State, digest};
 pub(super) use self::planning::creation;
@@ -56,6 +57,7 @@ pub(super) struct Releases<'a> {
     pub(super) managed: Vec<&'a HelmRelease>,
     /// The warnings about releases that a tool has taken over.
     pub(super) takeovers: Vec<String>,
+    has_server_side_apply: Arc<OnceCell<bool>>,
 }
 
 impl<'a> Releases<'a> {
@@ -71,6 +73,7 @@ impl<'a> Releases<'a> {
             current: Vec::new(),
             managed: Vec::new(),
             takeovers: Vec::new(),
+            has_server_side_apply: Arc::default(),
         };
         releases.select_managed().await?;
         Ok(releases)
@@ -111,7 +114,7 @@ impl<'a> Releases<'a> {
     }
 
     async fn contains_namespace(&self, release: &HelmRelease) -> Result<bool, ApiError> {
-        let helm = Helm::lock(self.set, Duration::ZERO).await?;
+        let helm = self.lock_helm(Duration::ZERO).await?;
         let (history, warnings) = (self.history(&name_of(release)).await?, &mut Vec::new());
         let mut next =
             NextRevision::prepare(self.client, &helm, release, &history, warnings).await?;
@@ -149,7 +152,7 @@ impl<'a> Releases<'a> {
         timeout: Duration,
         warnings: &mut Vec<String>,
     ) -> Result<(), ApiError> {
-        let (name, helm) = (name_of(release), Helm::lock(self.set, timeout).await?);
+        let (name, helm) = (name_of(release), self.lock_helm(timeout).await?);
         helm::check_run(self.set)?;
         // The Helm of an interrupted run may have finished meanwhile.
         let mut history = self.history(&name).await?;
@@ -220,7 +223,7 @@ impl<'a> Releases<'a> {
         successors::wait(self.client, manifests, &mut stale, timeout).await?;
         for release in &stale {
             if release.is_deleted() {
-                let result = Helm::lock(self.set, timeout).await?.uninstall(&release.name).await;
+                let result = self.lock_helm(timeout).await?.uninstall(&release.name).await;
                 result.map_err(|error| ApiError::other(format!("{}: {error}", release.name)))?;
             }
             warnings.extend(release.message("was uninstalled"));

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use k3sup_rs_core::secret::MASK;
 use k3sup_rs_protocol::{ApiError, HelmRelease, ManifestReport, ObjectChange, ObjectChangeKind};
 use serde_json::Value as Json;
@@ -17,50 +18,34 @@ use crate::manifests::display::sides;
 use crate::manifests::planning::without_diff;
 use crate::manifests::pruning::StaleObject;
 
+/// Helm can take hundreds of MiB for a large chart, beside the control plane of a small server.
+const DRY_RUNS_AT_ONCE: usize = 2;
+
 impl Releases<'_> {
     /// Returns the releases that differ from the inventory, and their objects. `follows_changes`
     /// says whether the run first applies manifests, which a chart may need.
     pub(in crate::manifests) async fn plan(
         &self,
         staying: &BTreeSet<String>,
-        mut follows_changes: bool,
+        follows_changes: bool,
     ) -> Result<ManifestReport, ApiError> {
         let mut report = ManifestReport::default();
         report.warnings.clone_from(&self.takeovers);
-        for &release in &self.managed {
-            let name = name_of(release);
-            if self.current.contains(&name) {
-                if !self.was_ready(release) {
-                    report.changes.push(without_diff(name.to_string(), ObjectChangeKind::Record));
-                }
-                continue;
-            }
-            let history = self.history(&name).await?;
-            report.changes.push(summary(release, &history));
-            let preview = match check_state(release, &history) {
-                Ok(warning) => {
-                    report.warnings.extend(warning);
-                    self.preview(release, &history, staying, follows_changes, &mut report.warnings)
-                        .await
-                }
-                Err(error) => Err(error),
-            };
-            match preview {
-                Ok(Preview::Changes(changes)) => report.changes.extend(changes),
-                Ok(Preview::Unavailable(reason)) => {
-                    report.warnings.push(format!("{name} cannot be rendered yet: {reason}"));
-                }
-                // An entry that has not changed must not keep `up` from repairing nodes.
-                Err(error) if history.has_entry(release) => {
-                    report.warnings.push(format!("{name}: {error}"));
-                }
-                Err(error) => {
-                    let kind = ObjectChangeKind::Invalid(format!("{name}: {error}"));
-                    report.changes.push(without_diff(name.to_string(), kind));
-                }
-            }
-            follows_changes = true;
+        let first_due = self.managed.iter().position(|it| !self.current.contains(&name_of(it)));
+        let helm = match first_due.filter(|_| helm::is_installed(self.set)) {
+            Some(_) => Some(self.lock_helm(Duration::ZERO).await),
+            None => None,
+        };
+        let parts = self.managed.iter().enumerate().map(|(index, release)| {
+            let follows_changes = follows_changes || first_due != Some(index);
+            self.plan_release(helm.as_ref(), release, staying, follows_changes).boxed()
+        });
+        let parts = stream::iter(parts.collect::<Vec<_>>()).buffered(DRY_RUNS_AT_ONCE);
+        for part in parts.try_collect::<Vec<_>>().await? {
+            report.changes.extend(part.changes);
+            report.warnings.extend(part.warnings);
         }
+        drop(helm);
         let stale = self.stale(staying).await?;
         report.changes.extend(stale.iter().filter_map(StaleObject::change));
         report.warnings.extend(stale.iter().filter_map(|it| it.message("would be uninstalled")));
@@ -71,23 +56,64 @@ impl Releases<'_> {
         Ok(report)
     }
 
+    /// `helm` is `None` if the server has none.
+    async fn plan_release(
+        &self,
+        helm: Option<&Result<Helm<'_>, ApiError>>,
+        release: &HelmRelease,
+        staying: &BTreeSet<String>,
+        follows_changes: bool,
+    ) -> Result<ManifestReport, ApiError> {
+        let (name, mut report) = (name_of(release), ManifestReport::default());
+        if self.current.contains(&name) {
+            if !self.was_ready(release) {
+                report.changes.push(without_diff(name.to_string(), ObjectChangeKind::Record));
+            }
+            return Ok(report);
+        }
+        let history = self.history(&name).await?;
+        report.changes.push(summary(release, &history));
+        let preview = async {
+            report.warnings.extend(check_state(release, &history)?);
+            let Some(helm) = helm else {
+                let reason = "`up` has yet to copy Helm to the server";
+                return Ok(Preview::Unavailable(reason.to_owned()));
+            };
+            let helm = helm.as_ref().map_err(Clone::clone)?.for_release(release)?;
+            self.preview(&helm, release, &history, staying, follows_changes, &mut report.warnings)
+                .await
+        };
+        match preview.await {
+            Ok(Preview::Changes(changes)) => report.changes.extend(changes),
+            Ok(Preview::Unavailable(reason)) => {
+                report.warnings.push(format!("{name} cannot be rendered yet: {reason}"));
+            }
+            // An entry that has not changed must not keep `up` from repairing nodes.
+            Err(error) if history.has_entry(release) => {
+                report.warnings.push(format!("{name}: {error}"));
+            }
+            Err(error) => {
+                let kind = ObjectChangeKind::Invalid(format!("{name}: {error}"));
+                report.changes.push(without_diff(name.to_string(), kind));
+            }
+        }
+        Ok(report)
+    }
+
     async fn preview(
         &self,
+        helm: &Helm<'_>,
         release: &HelmRelease,
         history: &History,
         staying: &BTreeSet<String>,
         follows_changes: bool,
         warnings: &mut Vec<String>,
     ) -> Result<Preview, ApiError> {
-        if !helm::is_installed(self.set) {
-            return Ok(Preview::Unavailable("`up` has yet to copy Helm to the server".to_owned()));
-        }
         if history.state(release) == State::Interrupted {
             return Ok(Preview::Changes(Vec::new()));
         }
-        let (name, helm) = (name_of(release), Helm::lock(self.set, Duration::ZERO).await?);
-        let mut next =
-            NextRevision::prepare(self.client, &helm, release, history, warnings).await?;
+        let name = name_of(release);
+        let mut next = NextRevision::prepare(self.client, helm, release, history, warnings).await?;
         let new = match next.render().await {
             Ok(objects) => objects,
             Err(error) => {

@@ -7,7 +7,7 @@ use k3sup_rs_protocol::ApiError;
 use serde::Deserialize as _;
 use serde_json::Value as Json;
 
-use super::helm::{Helm, check_run};
+use super::helm::check_run;
 use super::{OUR_MANAGERS, Releases, annotation, name_of, release_of};
 use crate::client::POLL_INTERVAL;
 use crate::discovery::{Discovery, ObjectName};
@@ -59,7 +59,7 @@ impl Releases<'_> {
         name: &ObjectName,
         revision: u64,
     ) -> Result<Vec<Json>, ApiError> {
-        let helm = Helm::lock(self.set, Duration::ZERO).await?;
+        let helm = self.lock_helm(Duration::ZERO).await?;
         let mut objects = helm.objects(name, revision).await?;
         // `helm uninstall` reads the policy in the chart's output, and not in the cluster.
         objects.retain(|object| annotation(object, HELM_POLICY) != "keep");
