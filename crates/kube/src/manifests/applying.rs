@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use futures::StreamExt as _;
 use k3sup_rs_protocol::{ApiError, ApiVerb, ManifestSet};
 use serde_json::Value as Json;
 
 use super::charts::{self, Installation};
 use super::consequences::has_ready_daemon;
 use super::ledger::{Entry, Ledger};
+use super::listing::{CONCURRENCY, Found, find_all};
 use super::planning::unknown_kind;
 use super::prediction::{Preparation, changes_specification};
 use super::pruning::{self, StaleObject, stale_objects};
@@ -19,11 +21,11 @@ use super::resolving::resolve;
 use super::takeover::SharedObjects;
 use super::unchanged::is_applied;
 use super::{
-    Desired, FIELD_MANAGER, apply_path, find, handover, is_invalid, ownership, services,
+    Desired, FIELD_MANAGER, apply_path, creation_rank, handover, is_invalid, ownership, services,
     successors, uid,
 };
 use crate::client::{POLL_INTERVAL, retry};
-use crate::discovery::Discovery;
+use crate::discovery::{Discovery, ObjectName};
 use crate::{Client, dns_probe, rollouts};
 
 /// The time that an early pass waits, which is enough for new definitions to be served.
@@ -129,10 +131,10 @@ async fn record<'a>(
     let mut discovery = Discovery::new(client);
     let mut new: Vec<_> = desired.iter().map(|object| &object.name).collect();
     new.retain(|name| ledger.entry_mut(name).is_none());
-    for (found, name) in super::listing::find_all(client, new.clone()).await?.into_iter().zip(new) {
-        if ledger.entry_mut(name).is_none() {
-            ledger.entries.push(Entry::new(name.clone(), found.is_none()));
-        }
+    for (found, name) in find_all(&mut discovery, client, new.clone()).await?.into_iter().zip(new) {
+        ledger
+            .entries
+            .push(Entry::new(name.clone(), found.is_none_or(|found| found.live.is_none())));
     }
     for Desired { name, manifest, .. } in &desired {
         if let Some(entry) = ledger.entry_mut(name) {
@@ -146,8 +148,12 @@ async fn record<'a>(
     }
     let mut pending = BTreeSet::new();
     let managed = desired.iter().filter(|it| it.left_alone.is_none());
-    for object in managed.filter(|it| rollouts::is_followed(&it.name)) {
-        let found = find(client, &mut discovery, &object.name).await?;
+    let followed: Vec<_> = managed.filter(|object| rollouts::is_followed(&object.name)).collect();
+    let found =
+        find_all(&mut discovery, client, followed.iter().map(|object| &object.name).collect())
+            .await?;
+    for (object, found) in followed.into_iter().zip(found) {
+        let found = found.and_then(|found| Some((found.path, found.live?)));
         let has_daemons = found.as_ref().is_some_and(|(_, live)| has_ready_daemon(live));
         let is_edited = match found {
             Some((_, live)) if object.has_detached_release(&live) => true,
@@ -217,10 +223,8 @@ impl Applier<'_> {
         let started_at = Instant::now();
         loop {
             let (mut discovery, mut failures) = (Discovery::new(self.client), Vec::new());
-            for desired in pending {
-                if let Err(error) = self.apply_object(&mut discovery, desired).await {
-                    failures.push((desired, error));
-                }
+            for group in pending.chunk_by(|one, next| may_go_together(&one.name, &next.name)) {
+                failures.extend(Box::pin(self.apply_group(&mut discovery, group)).await);
             }
             let awaits_k3s = failures.iter().any(|(desired, _)| charts::is_chart(&desired.object));
             let patience = if awaits_k3s { CHART_PATIENCE } else { EARLY_PATIENCE };
@@ -234,40 +238,39 @@ impl Applier<'_> {
         }
     }
 
-    async fn apply_object(
+    /// Applies objects whose order does not matter.
+    async fn apply_group<'d>(
         &mut self,
         discovery: &mut Discovery<'_>,
-        desired: &Desired<'_>,
-    ) -> Result<(), ApiError> {
-        let (client, is_chart) = (self.client, charts::is_chart(&desired.object));
-        let path = discovery.path(&desired.name).await?.ok_or_else(|| unknown_kind(desired))?;
-        let live = client.find::<Json>(&path).await?.unwrap_or_default();
-        if live.is_null() && self.ledger.has_started(desired) {
-            return Ok(());
-        }
-        self.shared.add(desired, &live);
-        Box::pin(successors::check_selector(client, &live, &desired.name, &desired.object)).await?;
-        if let Some(error) = Box::pin(dns_probe::rejection(client, &live, &desired.object)).await? {
-            let message = format!(
-                "CoreDNS would not start with it ({error}), so it was not applied; correct the manifest"
-            );
-            return Err(ApiError { reason: Some("Invalid".to_owned()), message });
-        }
-        let job =
-            if is_chart && !live.is_null() { charts::job(client, &live).await? } else { None };
-        prepare(client, &path, &live, desired).await?;
-        let (applied, warnings) = if is_applied(&desired.object, &live)
-            && ownership::prepared(&live, &desired.object).is_none()
-        {
-            (live.clone(), Vec::new())
-        } else {
-            client.apply(&apply_path(&path), &desired.object).await?
+        group: &[&'d Desired<'d>],
+    ) -> Failures<'d> {
+        let names = group.iter().map(|desired| &desired.name).collect();
+        let found = match find_all(discovery, self.client, names).await {
+            Ok(found) => found,
+            Err(error) => return group.iter().map(|desired| (*desired, error.clone())).collect(),
         };
+        let mut requests = Vec::new();
+        for (desired, found) in group.iter().zip(found) {
+            requests.push(send(self.client, &self.ledger, desired, found));
+        }
+        let results: Vec<_> = futures::stream::iter(requests).buffered(CONCURRENCY).collect().await;
+        let mut failures = Vec::new();
+        for (desired, result) in group.iter().zip(results) {
+            let result = match result {
+                Ok(Some(applied)) => self.record(desired, applied).await,
+                other => other.map(drop),
+            };
+            failures.extend(result.err().map(|error| (*desired, error)));
+        }
+        failures
+    }
+
+    async fn record(&mut self, desired: &Desired<'_>, result: Applied) -> Result<(), ApiError> {
+        let (client, Applied { live, applied, warnings, job }) = (self.client, result);
+        self.shared.add(desired, &live);
         self.warnings.extend(desired.all_warnings(&warnings));
-        // Only now does k3sup-rs share the fields that kubectl had set to the same values.
-        prepare(client, &path, &applied, desired).await?;
         self.uids.insert(uid(&applied));
-        if is_chart {
+        if charts::is_chart(&desired.object) {
             let outdated_job = job.filter(|_| live.get("spec") != applied.get("spec"));
             let chart = if desired.has_detached_release(&applied) {
                 charts::set_detached(client, &applied, false).await?
@@ -307,6 +310,66 @@ impl Applier<'_> {
         }
         Ok(self.apply_all(pending, None).await)
     }
+}
+
+/// Returns whether two objects can be applied at once. Others may compete for a port or a volume, or be checked
+/// by a webhook against those before them.
+fn may_go_together(one: &ObjectName, next: &ObjectName) -> bool {
+    let is_independent = |name: &ObjectName| {
+        matches!(
+            (name.group(), name.kind.as_str()),
+            ("", "ConfigMap" | "Namespace" | "Secret" | "ServiceAccount")
+                | ("apps" | "rbac.authorization.k8s.io", _)
+                | ("batch", "CronJob")
+                | ("networking.k8s.io", "NetworkPolicy")
+        )
+    };
+    is_independent(one)
+        && is_independent(next)
+        && creation_rank(&one.kind) == creation_rank(&next.kind)
+}
+
+/// An object before and after it was applied.
+struct Applied {
+    live: Json,
+    applied: Json,
+    warnings: Vec<String>,
+    /// The Job that a chart had before.
+    job: Option<Json>,
+}
+
+/// Applies `desired`, unless it is a Job that has finished and removed itself.
+async fn send(
+    client: &Client,
+    ledger: &Ledger,
+    desired: &Desired<'_>,
+    found: Option<Found>,
+) -> Result<Option<Applied>, ApiError> {
+    let Found { path, live } = found.ok_or_else(|| unknown_kind(desired))?;
+    let live = live.unwrap_or_default();
+    if live.is_null() && ledger.has_started(desired) {
+        return Ok(None);
+    }
+    Box::pin(successors::check_selector(client, &live, &desired.name, &desired.object)).await?;
+    if let Some(error) = Box::pin(dns_probe::rejection(client, &live, &desired.object)).await? {
+        let message = format!(
+            "CoreDNS would not start with it ({error}), so it was not applied; correct the manifest"
+        );
+        return Err(ApiError { reason: Some("Invalid".to_owned()), message });
+    }
+    let has_job = charts::is_chart(&desired.object) && !live.is_null();
+    let job = if has_job { charts::job(client, &live).await? } else { None };
+    prepare(client, &path, &live, desired).await?;
+    let (applied, warnings) = if is_applied(&desired.object, &live)
+        && ownership::prepared(&live, &desired.object).is_none()
+    {
+        (live.clone(), Vec::new())
+    } else {
+        client.apply(&apply_path(&path), &desired.object).await?
+    };
+    // Only now does k3sup-rs share the fields that kubectl had set to the same values.
+    prepare(client, &path, &applied, desired).await?;
+    Ok(Some(Applied { live, applied, warnings, job }))
 }
 
 /// Stores the edits of [`ownership::prepared`].

@@ -10,7 +10,7 @@ use super::charts::{self, JobState};
 use super::consequences::{self, Changes, Edit};
 use super::display::{comparable, sides};
 use super::ledger::{self, Ledger};
-use super::listing::prefetch;
+use super::listing::{CONCURRENCY, Found, find_all};
 use super::prediction::{DryRun, Preparation, dry_run, dry_run_replacement, predict};
 use super::pruning::{StaleObject, stale_objects};
 use super::rejections::{Rejection, predecessor_remedy};
@@ -291,26 +291,23 @@ async fn compare_all<'a>(
     all: &'a [Desired<'a>],
 ) -> Result<Vec<Comparison<'a>>, ApiError> {
     let managed: Vec<&Desired<'_>> = all.iter().filter(|it| it.left_alone.is_none()).collect();
-    let (mut discovery, mut paths) = (Discovery::new(client), Vec::new());
-    for desired in &managed {
-        paths.push(discovery.path(&desired.name).await?);
-    }
-    let (mut listed, mut requests) = (prefetch(client, &paths).await, Vec::new());
-    for (desired, path) in managed.into_iter().zip(paths) {
-        let live = path.as_ref().and_then(|path| listed.remove(path));
-        requests.push(compare(client, desired, path, live));
-    }
-    futures::stream::iter(requests).buffered(super::listing::CONCURRENCY).try_collect().await
+    let names = managed.iter().map(|desired| &desired.name).collect();
+    let found = find_all(&mut Discovery::new(client), client, names).await?;
+    let requests: Vec<_> = managed
+        .into_iter()
+        .zip(found)
+        .map(|(desired, found)| compare(client, desired, found))
+        .collect();
+    futures::stream::iter(requests).buffered(CONCURRENCY).try_collect().await
 }
 
 async fn compare<'a>(
     client: &Client,
     desired: &'a Desired<'a>,
-    path: Option<String>,
-    listed: Option<Json>,
+    found: Option<Found>,
 ) -> Result<Comparison<'a>, ApiError> {
     let mut lacks_namespace = false;
-    let Some(path) = path else {
+    let Some(Found { path, live }) = found else {
         let (path, result) = (String::new(), Err(unknown_kind(desired)));
         return Ok(Comparison {
             desired,
@@ -322,7 +319,6 @@ async fn compare<'a>(
             lacks_namespace,
         });
     };
-    let live = if listed.is_some() { listed } else { client.find(&path).await? };
     let (mut result, preparation) = predict(client, &path, live.as_ref(), &desired.object).await;
     if result.as_ref().is_err_and(|error| error.is("NotFound"))
         && !desired.name.namespace.is_empty()

@@ -13,7 +13,7 @@ use super::references::Users;
 use super::{Desired, FIELD_MANAGER, items, listing, text, uid};
 use crate::Client;
 use crate::client::retry;
-use crate::discovery::ObjectName;
+use crate::discovery::{Discovery, ObjectName};
 
 /// The kinds whose deletion destroys objects or data that the inventory does not describe.
 pub const PROTECTED_KINDS: [&str; 6] = [
@@ -132,9 +132,11 @@ pub(super) async fn stale_objects(
     let is_desired = |entry: &&Entry| desired.iter().any(|other| other.name.is_same(&entry.name));
     let entries: Vec<&Entry> = ledger.entries.iter().filter(|entry| !is_desired(entry)).collect();
     let names = entries.iter().map(|entry| &entry.name).collect();
-    let (found, mut stale) = (listing::find_all(client, names).await?, Vec::new());
+    let (found, mut stale) =
+        (listing::find_all(&mut Discovery::new(client), client, names).await?, Vec::new());
     for (entry, found) in entries.into_iter().zip(found) {
-        let (path, live) = found.unwrap_or_default();
+        let (path, live) =
+            found.and_then(|found| Some((found.path, found.live?))).unwrap_or_default();
         let fate = if live.is_null() || staying.contains(&uid(&live)) {
             Fate::Forget
         } else if let Some(source) = ledger.possible_source(empty_sources, &entry.name)
