@@ -130,8 +130,7 @@ impl NodeLocation {
         node.desired = first_address(&self.node_ip);
         node.is_inferred = self.is_inferred;
         node.on_host = facts.addresses.iter().filter_map(|it| it.parse().ok()).collect();
-        let member = disk.filter(|disk| disk.datastore == Datastore::Etcd && !disk.removed);
-        node.member = member.map(|disk| disk.member_name.clone());
+        node.member = disk.and_then(member_name);
         let adopted = facts.k3s.iter().find(|it| !it.is_own && it.service == self.layout.service);
         node.installed = match adopted {
             Some(adopted) => {
@@ -216,6 +215,11 @@ fn installed_address(layout: &Layout, facts: &Facts) -> Option<String> {
 fn present_address(addresses: &str, facts: &Facts) -> Option<String> {
     let first = addresses.split(',').next()?;
     facts.addresses.iter().find(|address| *address == first).cloned()
+}
+
+/// Returns the name of the member whose data `disk` has.
+pub(crate) fn member_name(disk: &DiskView) -> Option<String> {
+    (disk.datastore == Datastore::Etcd && !disk.removed).then(|| disk.member_name.clone())
 }
 
 #[cfg(test)]

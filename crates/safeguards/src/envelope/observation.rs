@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use k3sup_rs_cluster::addresses::NodeAddresses;
 use k3sup_rs_distribution::settings::configured_address;
 use k3sup_rs_protocol::layout::{Distribution, Layout, Role};
-use k3sup_rs_protocol::view::Datastore;
 use k3sup_rs_protocol::{Read, ReadResult};
 use k3sup_rs_runner::hosts::host::HostRun;
 
@@ -135,10 +134,8 @@ impl Observation {
             run.cluster.node_name(host.name()).clone_into(&mut node.node);
             // A server whose configuration cannot be read must not look like a stranger to its own member.
             if let Some(ReadResult::Disk(Some(disk))) = host.host_state.peek(&location.disk_read())
-                && disk.datastore == Datastore::Etcd
-                && !disk.removed
             {
-                node.member = Some(disk.member_name.clone());
+                node.member = crate::address::member_name(disk);
             }
             node
         });
