@@ -1,4 +1,4 @@
-//! Commands on a cluster whose only server is down.
+//! Commands on a cluster with a server that is down.
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -69,4 +69,34 @@ fn commands_name_the_server_that_is_down_and_its_data_outlives_its_identity() {
         let value = retry_transient("a read", || Store::of(&lab, &[1]).get("key", false));
         assert_eq!(value.as_deref(), Some("value"));
     }
+}
+
+/// Signals the processes of a lab host. While they are stopped, connections are accepted and never answered.
+fn signal_host(lab: &Lab, host: &str, signal: Signal) {
+    let directory = lab.host_dir(host);
+    for process in std::fs::read_dir("/proc").unwrap().flatten() {
+        let line = std::fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
+        if line.contains(directory.to_str().unwrap())
+            && let Ok(pid) = process.file_name().to_str().unwrap().parse()
+        {
+            // It may have ended meanwhile.
+            let _ = kill_process(Pid::from_raw(pid).unwrap(), signal);
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn commands_that_two_servers_can_answer_do_not_wait_out_a_silent_third() {
+    let lab = Lab::new(3, 0);
+    lab.up(&[]);
+    signal_host(&lab, "server1", Signal::STOP);
+    retry_transient("a write", || Store::of(&lab, &[2, 3]).put("key", "value"));
+    let [status, token, save] =
+        [&["status"][..], &["token", "show"], &["snapshot", "save"]].map(|it| lab.operate(it));
+    signal_host(&lab, "server1", Signal::CONT);
+    assert!(token.status.success() && save.status.success(), "{}{}", shown(&token), shown(&save));
+    let text = shown(&status) + &shown(&save);
+    assert!(text.contains("server1 does not answer, although the other servers do"), "{text}");
+    assert!(!text.contains("timed out"), "{text}");
 }

@@ -9,6 +9,7 @@ use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::risk::Risk;
 use k3sup_rs_inventory::{Inventory, ValidationLevel};
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions, ProgressCallback};
+use k3sup_rs_runner::silence::Silence;
 use k3sup_rs_runner::waiter::WaitContext;
 use k3sup_rs_runner::{Library, PlayDefaults, SharedSearchPaths};
 use k3sup_rs_safeguards::envelope::Envelope;
@@ -134,6 +135,7 @@ pub struct Context {
     pub(crate) journal: Arc<Mutex<Option<k3sup_rs_runner::Journal>>>,
     /// The servers that the operation takes for lost.
     pub(crate) left_out: Vec<String>,
+    silence: Option<Arc<Silence>>,
 }
 
 impl WaitContext for Context {
@@ -157,6 +159,7 @@ impl Context {
             envelope: None,
             journal: Arc::default(),
             left_out: Vec::new(),
+            silence: None,
         }
     }
 
@@ -170,6 +173,12 @@ impl Context {
         let mut context = self.clone();
         change(&mut context.options);
         context
+    }
+
+    /// Returns the context for one command that a majority of the servers can answer. It waits only briefly for a
+    /// server that is silent, and only once.
+    pub(crate) fn without_silent_servers(&self) -> Self {
+        Self { silence: Some(self.silence.clone().unwrap_or_default()), ..self.clone() }
     }
 
     /// Returns the context for a playbook that is one step of an operation which is already
@@ -269,7 +278,9 @@ impl Context {
     pub fn connector(&self, inventory: &Inventory) -> Result<InventoryConnector, Failure> {
         let connector =
             InventoryConnector::new(inventory, &self.login()?, false, Arc::new(|_, _| {}));
-        Ok(connector.with_binaries(self.options.bin_dir.as_deref()))
+        Ok(connector
+            .with_binaries(self.options.bin_dir.as_deref())
+            .with_silence(self.silence.clone()))
     }
 
     /// Returns a connector that starts stopped lab hosts, except those that are left out.
@@ -279,7 +290,8 @@ impl Context {
         on_progress: ProgressCallback,
     ) -> Result<InventoryConnector, Failure> {
         let connector = InventoryConnector::new(inventory, &self.login()?, true, on_progress);
-        Ok(connector.with_binaries(self.options.bin_dir.as_deref()).leaving_out(&self.left_out))
+        let connector = connector.with_binaries(self.options.bin_dir.as_deref());
+        Ok(connector.with_silence(self.silence.clone()).leaving_out(&self.left_out))
     }
 
     /// Reads and validates the inventory of the cluster.

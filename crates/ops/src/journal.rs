@@ -130,6 +130,7 @@ pub async fn recorded(
     context: &Context,
     inventory: &Inventory,
 ) -> Result<Vec<RecordedRun>, Failure> {
+    let context = &context.without_silent_servers();
     let records = operation::records(context, inventory).await?;
     let convert = |run: OperationRecord| {
         let outcome = match run.exit {

@@ -62,6 +62,7 @@ impl Kubeconfig {
 
 /// Fetches the kubeconfig of the cluster.
 pub async fn get(context: &Context, request: &KubeconfigRequest) -> Result<Kubeconfig, Failure> {
+    let context = &context.without_silent_servers();
     // kubectl would send plain HTTP to port 80.
     if let Some(server) = request.server.as_ref().filter(|url| !url.starts_with("https://")) {
         return Err(Failure::new(

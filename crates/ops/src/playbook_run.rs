@@ -425,6 +425,7 @@ fn connection_events(sink: SharedSink) -> ProgressCallback {
         let stage = |stage: &str| Event::Connect { host: host.clone(), stage: stage.to_owned() };
         let event = match progress {
             Progress::Connecting => stage("connecting"),
+            Progress::Answered => return,
             Progress::Ready => stage("connected"),
             Progress::Pushing { sent, total } => {
                 Event::Upload { host, done_bytes: sent, total_bytes: total }

@@ -25,6 +25,7 @@ mod listing;
 pub mod operator;
 pub mod reach;
 pub mod run;
+pub mod silence;
 pub mod variables;
 pub mod waiter;
 

@@ -4,8 +4,10 @@
 //! host key settings, whose own names clash with the SSH client's types.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures::future::BoxFuture;
 use k3sup_rs_ansible::plan::become_words;
@@ -28,6 +30,7 @@ use parking_lot::Mutex;
 use super::context::Connector;
 use crate::hosts::fleet::{Fleet, FleetHost};
 use crate::hosts::ssh_arguments;
+use crate::silence::{HEAD_START, Silence};
 
 /// The file beside an inventory with its hosts' keys. Ansible and k3sup-rs skip this ending when they read a
 /// directory of inventories.
@@ -119,6 +122,9 @@ pub struct InventoryConnector {
     on_progress: ProgressCallback,
     /// The sessions that a run has given back, if they are kept.
     idle_sessions: Option<Mutex<IdleSessions>>,
+    servers: Vec<String>,
+    /// What is known about silent servers, if the command can do without them.
+    silence: Option<Arc<Silence>>,
 }
 
 /// Open sessions, by their host and their `become_user`.
@@ -167,6 +173,8 @@ impl InventoryConnector {
             left_out: Vec::new(),
             on_progress,
             idle_sessions: None,
+            servers: inventory.servers().map(|host| host.name.clone()).collect(),
+            silence: None,
         }
     }
 
@@ -176,6 +184,12 @@ impl InventoryConnector {
     pub fn with_binaries(mut self, directory: Option<&Path>) -> Self {
         self.options.binaries = Binaries::with_default_dirs(directory);
         self
+    }
+
+    /// Gives up early on a server that `silence`, which other connectors may share, finds silent.
+    #[must_use]
+    pub fn with_silence(self, silence: Option<Arc<Silence>>) -> Self {
+        Self { silence, ..self }
     }
 
     /// Never starts the lab hosts `names`, which stand for lost machines.
@@ -257,6 +271,55 @@ impl InventoryConnector {
         become_user: Option<&str>,
         options: &ConnectOptions,
     ) -> Result<Box<dyn Session>, RemoteError> {
+        let session = Box::pin(self.log_in(name, access, vars, become_user, options));
+        let is_server = self.servers.iter().any(|server| server == name);
+        let Some(silence) = self.silence.as_ref().filter(|_| is_server) else {
+            return session.await;
+        };
+        let silent = async {
+            if !silence.is_silent(name) {
+                tokio::time::sleep(HEAD_START).await;
+                let others = self.try_other_servers(name, silence);
+                tokio::select! {
+                    () = silence.confirmed(name, self.servers.len()) => {}
+                    never = Box::pin(others) => match never {},
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = silent => {
+                let hint = "check that the host is up; to wait longer for it, set `ansible_timeout`";
+                let message = format!("{name} does not answer, although the other servers do");
+                Err(unreachable(message, Some(hint.to_owned())))
+            }
+            session = session => session,
+        }
+    }
+
+    /// Logs in to the servers that have not answered yet, unless `name` has, to learn whether they answer.
+    async fn try_other_servers(&self, name: &str, silence: &Silence) -> Infallible {
+        let is_open = |other: &&String| {
+            *other != name && !silence.has_answered(name) && !silence.has_answered(other)
+        };
+        let mut logins = Vec::new();
+        for other in self.servers.iter().filter(is_open) {
+            if let (Some(Ok(access)), Some(vars)) = (self.hosts.get(other), self.vars.get(other)) {
+                logins.push(self.log_in(other, access.clone(), vars, None, &self.options));
+            }
+        }
+        futures::future::join_all(logins).await;
+        std::future::pending().await
+    }
+
+    async fn log_in(
+        &self,
+        name: &str,
+        access: Access,
+        vars: &Vars,
+        become_user: Option<&str>,
+        options: &ConnectOptions,
+    ) -> Result<Box<dyn Session>, RemoteError> {
         let (connection, route) = self.route(name, access.transport).await?;
         let escalation =
             become_user.map(|user| Become { user: user.to_owned(), ..access.escalation });
@@ -269,7 +332,21 @@ impl InventoryConnector {
             return Err(unreachable(format!("lab host {name} is down"), Some(hint)));
         }
         let (callback, host) = (Arc::clone(&self.on_progress), name.to_owned());
-        let on_progress = move |progress| callback(&host, progress);
+        let (silence, started_at) = (self.silence.clone(), Instant::now());
+        let silence = silence.filter(|_| self.servers.iter().any(|server| server == name));
+        // Only SSH can be silent, and the user's own timeout is honoured.
+        let is_timed = match &target.connection {
+            Connection::Ssh(target) => target.connect_timeout.is_none(),
+            other => matches!(other, Connection::Lab(_)),
+        };
+        let on_progress = move |progress| {
+            if let Some(silence) =
+                silence.as_ref().filter(|_| !is_timed || progress == Progress::Answered)
+            {
+                silence.note_answer(&host, started_at.elapsed());
+            }
+            callback(&host, progress);
+        };
         let command = become_command(&target, vars)?;
         let options = ConnectOptions { remote_tmp: self.remote_tmp(vars), ..options.clone() };
         let mut session =

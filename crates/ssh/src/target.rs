@@ -246,6 +246,8 @@ fn ssh_dir() -> PathBuf {
 pub enum Progress {
     /// The connection is being established.
     Connecting,
+    /// The host, or the jump host before it, has sent its first bytes.
+    Answered,
     /// The executor or a large file is being uploaded.
     Pushing {
         /// The number of bytes sent so far.

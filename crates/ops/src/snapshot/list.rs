@@ -68,6 +68,7 @@ pub enum VerifySelection {
 
 /// Lists the snapshots on all servers and in S3, oldest first.
 pub async fn list(context: &Context) -> Result<SnapshotList, Failure> {
+    let context = &context.without_silent_servers();
     let inventory = context.inventory()?;
     let mut stores = SnapshotStores::open(context, &inventory).await?;
     let snapshots = stores.list().await;

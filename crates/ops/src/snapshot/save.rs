@@ -58,6 +58,7 @@ pub(crate) enum Copies {
 
 /// Saves a snapshot, and verifies it by reading it back. Fails if it does not reach S3.
 pub async fn save(context: &Context, request: &SaveRequest) -> Result<SaveOutcome, Failure> {
+    let context = &context.without_silent_servers();
     save_copies(context, request, Copies::All).await
 }
 

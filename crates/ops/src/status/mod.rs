@@ -30,6 +30,7 @@ pub async fn status(context: &Context) -> Result<ClusterView, Failure> {
 /// Like [`status`], with Kubernetes' view and the causes of silent members. Only servers are contacted,
 /// and the nodes that back up a volume.
 pub async fn overview(context: &Context) -> Result<Overview, Failure> {
+    let context = &context.without_silent_servers();
     let inventory = context.inventory()?;
     let connector = context.connector(&inventory)?;
     let (mut view, unreachable) = read_view(context, &inventory, &connector).await?;
@@ -48,6 +49,7 @@ pub async fn overview(context: &Context) -> Result<Overview, Failure> {
 
 /// Like [`overview()`], but does not wait for servers to list their snapshots.
 pub async fn node_overview(context: &Context, inventory: &Inventory) -> Result<Overview, Failure> {
+    let context = &context.without_silent_servers();
     let connector = context.connector(inventory)?;
     let (view, unreachable) = read_view(context, inventory, &connector).await?;
     Ok(Box::pin(Overview::observe(inventory, &connector, view, &unreachable)).await)

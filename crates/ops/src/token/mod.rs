@@ -279,6 +279,7 @@ pub fn read_password(path: &Path) -> Result<Secret, Failure> {
 /// Returns the token that the servers have, in its full form, and updates the control node's copy.
 /// If no server has one, returns the inventory's token or that copy, with a warning.
 pub async fn current(context: &Context, inventory: &Inventory) -> Result<Token, Failure> {
+    let context = &context.without_silent_servers();
     let survey = refresh(context, inventory).await?;
     let reason = match &survey.state {
         TokenState::Known(token) => {

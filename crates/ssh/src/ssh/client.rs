@@ -189,6 +189,18 @@ async fn login_over(
     let greeting = ServerBanner::default();
     let stream = RecordingStream::new(stream, greeting.clone());
     let handshake = russh::client::connect_stream(Arc::new(config), stream, client);
+    let handshake = async {
+        let announce = async {
+            greeting.arrived().await;
+            progress(Progress::Answered);
+            std::future::pending::<std::convert::Infallible>().await
+        };
+        tokio::select! {
+            biased;
+            never = announce => match never {},
+            handle = handshake => handle,
+        }
+    };
     let mut handle: Handle<Client> =
         match limit_handshake(limit, &has_offered_key, Box::pin(handshake)).await {
             Ok(Ok(handle)) => handle,

@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
 
 /// The maximum number of bytes to capture.
 const BYTES_MAX: usize = 256;
@@ -19,9 +20,14 @@ const VERSION_PREFIX: &[u8] = b"SSH-";
 
 /// The first bytes that a server sent, until it sends its version.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ServerBanner(Arc<Mutex<Vec<u8>>>);
+pub(super) struct ServerBanner(Arc<Mutex<Vec<u8>>>, Arc<Notify>);
 
 impl ServerBanner {
+    /// Waits for the server's first bytes.
+    pub(super) async fn arrived(&self) {
+        self.1.notified().await;
+    }
+
     /// Returns the line that the server sent instead of the SSH version line, if any.
     pub(super) fn rejection_text(&self) -> Option<String> {
         let captured = self.0.lock();
@@ -49,6 +55,7 @@ impl<S> RecordingStream<S> {
     }
 
     fn skip_lines(&mut self, bytes: &[u8]) {
+        self.greeting.1.notify_one();
         let mut captured = self.greeting.0.lock();
         captured.extend(bytes);
         captured.truncate(BYTES_MAX);
