@@ -16,7 +16,7 @@ const WEB: &str = "# Objects.
 {apiVersion: v1, kind: ConfigMap, metadata: {name: {{ $name }} }, data: {{ toJson $data }} }
 {{- end }}";
 
-fn write_chart(lab: &Lab, name: &str, template: &str) {
+pub(super) fn write_chart(lab: &Lab, name: &str, template: &str) {
     write(
         lab,
         &format!("{name}/Chart.yaml"),
@@ -91,7 +91,7 @@ pub(super) fn ignored_files_and_other_braces_change_nothing(lab: &Lab) {
     for name in [".values.yaml.swp", "build/log", "templates/.hidden"] {
         write(lab, &format!("echo/{name}"), "x");
     }
-    assert_contains(&up(lab, &variables, &[], 0), "changed=0");
+    assert_contains(&up(lab, &variables, &[], 0), " : unchanged");
 }
 
 pub(super) fn an_upgrade_names_what_its_entry_does_not_show(lab: &Lab) {

@@ -6,6 +6,7 @@ mod applying;
 mod charts;
 mod collection;
 mod conditions;
+mod costs;
 mod example;
 mod handover;
 mod helm;
@@ -112,6 +113,8 @@ fn charts_behave_as_with_helm() {
     crate::scenarios![
         helm::the_same_steps_leave_the_same_objects(fresh(), "helm3"),
         helm::the_same_steps_leave_the_same_objects(fresh(), "helm"),
+        costs::a_new_chart_is_rendered_for_the_plan_and_for_its_installation(fresh()),
+        costs::services_are_not_listed_for_each_workload(fresh()),
         helm::a_chart_may_contain_its_namespace(fresh()),
         helm::ignored_files_and_other_braces_change_nothing(fresh()),
         helm::an_upgrade_names_what_its_entry_does_not_show(fresh()),

@@ -89,7 +89,7 @@ pub(super) fn a_release_follows_its_entry(lab: &Lab) {
         chart("shop", &keys).replace("helm_binary: helm", &format!("helm_artifact_url: '{url}'"));
     up_online(lab, &variables, 0);
     shell(lab, "rm helm.pid");
-    assert_contains(&up(lab, &variables, &[], 0), "changed=0");
+    assert_contains(&up(lab, &variables, &[], 0), " : unchanged");
     assert!(!lab.dir.path().join("helm.pid").exists());
 
     let changed = chart("shop", "values: {colour: green, phrase: hunter3}");

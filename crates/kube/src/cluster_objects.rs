@@ -1,10 +1,14 @@
 //! The objects that one decision observes.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use k3sup_rs_core::observed::{Observed, ReadError};
 use k3sup_rs_protocol::ApiError;
 use k3sup_rs_protocol::health::{DeletedClaim, NodeState};
 use serde::de::DeserializeOwned;
-use tokio::sync::OnceCell;
+use serde_json::Value as Json;
+use tokio::sync::{Mutex, OnceCell};
 
 use crate::Client;
 use crate::objects::{
@@ -25,12 +29,13 @@ macro_rules! kinds {
         pub(crate) struct ClusterObjects<'a> {
             /// For the objects that are read singly.
             pub(crate) client: &'a Client,
+            collections: Mutex<BTreeMap<String, Arc<[Json]>>>,
             $($kind: OnceCell<Observed<Vec<$object>>>,)*
         }
 
         impl<'a> ClusterObjects<'a> {
             pub(crate) fn new(client: &'a Client) -> Self {
-                Self { client, $($kind: OnceCell::new(),)* }
+                Self { client, collections: Mutex::default(), $($kind: OnceCell::new(),)* }
             }
 
             $(pub(crate) async fn $kind(&self) -> Result<&[$object], ReadError> {
@@ -57,6 +62,17 @@ kinds! {
 }
 
 impl ClusterObjects<'_> {
+    /// Returns the whole objects at `path`, of which there are none if their API is switched off.
+    pub(crate) async fn collection(&self, path: &str) -> Result<Arc<[Json]>, ApiError> {
+        let mut collections = self.collections.lock().await;
+        if let Some(objects) = collections.get(path) {
+            return Ok(Arc::clone(objects));
+        }
+        let objects: Arc<[Json]> = self.client.list_if_served(path).await?.into();
+        collections.insert(path.to_owned(), Arc::clone(&objects));
+        Ok(objects)
+    }
+
     pub(crate) async fn node_states(&self) -> Result<Vec<NodeState>, ReadError> {
         Ok(self.nodes().await?.iter().map(Node::state).collect())
     }

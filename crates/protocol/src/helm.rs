@@ -21,6 +21,8 @@ pub struct HelmReleaseSet {
     pub environment: BTreeMap<String, ApiBody>,
     /// The path of a kubeconfig on the server. The program is `helm/helm` in the same directory.
     pub kubeconfig: String,
+    /// The new releases in whose dry run the plan has found nothing to check or report at their turn.
+    pub plain_installations: Vec<String>,
 }
 
 impl HelmReleaseSet {

@@ -455,6 +455,8 @@ pub struct ManifestReport {
     pub warnings: Vec<String>,
     /// The edits after which an application starts without its files. Only a query lists them.
     pub lost_storage: Vec<String>,
+    /// The value for [`HelmReleaseSet::plain_installations`](crate::HelmReleaseSet::plain_installations).
+    pub plain_installations: Vec<String>,
     /// The error that ended the action.
     pub failure: Option<ApiError>,
 }

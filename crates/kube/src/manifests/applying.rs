@@ -21,11 +21,11 @@ use super::resolving::resolve;
 use super::takeover::SharedObjects;
 use super::unchanged::is_applied;
 use super::{
-    Desired, FIELD_MANAGER, apply_path, creation_rank, handover, is_invalid, ownership, services,
+    Desired, FIELD_MANAGER, apply_path, handover, is_invalid, may_go_together, ownership, services,
     successors, uid,
 };
 use crate::client::{POLL_INTERVAL, retry};
-use crate::discovery::{Discovery, ObjectName};
+use crate::discovery::Discovery;
 use crate::{Client, dns_probe, rollouts};
 
 /// The time that an early pass waits, which is enough for new definitions to be served.
@@ -265,8 +265,8 @@ impl Applier<'_> {
         failures
     }
 
-    async fn record(&mut self, desired: &Desired<'_>, result: Applied) -> Result<(), ApiError> {
-        let (client, Applied { live, applied, warnings, job }) = (self.client, result);
+    async fn record(&mut self, desired: &Desired<'_>, result: Outcome) -> Result<(), ApiError> {
+        let (client, Outcome { live, applied, warnings, job }) = (self.client, result);
         self.shared.add(desired, &live);
         self.warnings.extend(desired.all_warnings(&warnings));
         self.uids.insert(uid(&applied));
@@ -312,25 +312,8 @@ impl Applier<'_> {
     }
 }
 
-/// Returns whether two objects can be applied at once. Others may compete for a port or a volume, or be checked
-/// by a webhook against those before them.
-fn may_go_together(one: &ObjectName, next: &ObjectName) -> bool {
-    let is_independent = |name: &ObjectName| {
-        matches!(
-            (name.group(), name.kind.as_str()),
-            ("", "ConfigMap" | "Namespace" | "Secret" | "ServiceAccount")
-                | ("apps" | "rbac.authorization.k8s.io", _)
-                | ("batch", "CronJob")
-                | ("networking.k8s.io", "NetworkPolicy")
-        )
-    };
-    is_independent(one)
-        && is_independent(next)
-        && creation_rank(&one.kind) == creation_rank(&next.kind)
-}
-
 /// An object before and after it was applied.
-struct Applied {
+struct Outcome {
     live: Json,
     applied: Json,
     warnings: Vec<String>,
@@ -344,7 +327,7 @@ async fn send(
     ledger: &Ledger,
     desired: &Desired<'_>,
     found: Option<Found>,
-) -> Result<Option<Applied>, ApiError> {
+) -> Result<Option<Outcome>, ApiError> {
     let Found { path, live } = found.ok_or_else(|| unknown_kind(desired))?;
     let live = live.unwrap_or_default();
     if live.is_null() && ledger.has_started(desired) {
@@ -369,7 +352,7 @@ async fn send(
     };
     // Only now does k3sup-rs share the fields that kubectl had set to the same values.
     prepare(client, &path, &applied, desired).await?;
-    Ok(Some(Applied { live, applied, warnings, job }))
+    Ok(Some(Outcome { live, applied, warnings, job }))
 }
 
 /// Stores the edits of [`ownership::prepared`].

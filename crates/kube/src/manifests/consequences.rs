@@ -61,7 +61,7 @@ impl Changes<'_> {
     ) -> Result<Vec<NextObject>, ApiError> {
         let deleted = self.stale.iter().filter(|it| it.is_deleted());
         let leaving = deleted.flat_map(StaleObject::objects).map(uid).collect();
-        next_objects(self.objects.client, kinds, namespace, &leaving, self.desired).await
+        next_objects(self.objects, kinds, namespace, &leaving, self.desired).await
     }
 }
 

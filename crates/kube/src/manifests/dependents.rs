@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use k3sup_rs_protocol::ApiError;
 use serde::Deserialize;
 use serde_json::Value as Json;
 
+use super::listing::LISTS_AT_ONCE;
 use super::{charts, items, text};
 use crate::discovery::{Discovery, ObjectName, version_path};
 use crate::{Client, escape};
@@ -84,13 +86,13 @@ pub(super) async fn list_owned(
         }
     }
     let (mut discovery, mut listed) = (Discovery::new(client), BTreeSet::new());
-    let mut owned = Vec::new();
+    let mut lists = Vec::new();
     for (group, version) in versions {
         // These APIs store nothing, and are unavailable whenever their pod is.
         if group.ends_with("metrics.k8s.io") {
             continue;
         }
-        let failed = |error: ApiError| ApiError::other(format!("{version}: {error}"));
+        let failed = move |error: ApiError| ApiError::other(format!("{version}: {error}"));
         for resource in discovery.resources(version).await.map_err(failed)? {
             let supports = |verb: &str| resource.verbs.iter().any(|other| other == verb);
             let is_relevant = supports("list")
@@ -101,17 +103,24 @@ pub(super) async fn list_owned(
                 continue;
             }
             let path = format!("{}{scope}/{}", version_path(version), resource.name);
-            let objects: Vec<PartialObject> = client.list(&path).await.map_err(failed)?;
-            for PartialObject { metadata, .. } in objects {
-                if !metadata.owner_references.is_empty()
-                    || metadata.annotations.contains_key(HELM_RELEASE)
-                {
-                    owned.push(PartialObject { kind: resource.kind.clone(), metadata });
-                }
-            }
+            let kind = resource.kind.clone();
+            lists.push(async move { list_kind(client, &path, &kind).await.map_err(failed) });
         }
     }
-    Ok(owned)
+    stream::iter(lists).buffered(LISTS_AT_ONCE).try_concat().await
+}
+
+async fn list_kind(
+    client: &Client,
+    path: &str,
+    kind: &str,
+) -> Result<Vec<PartialObject>, ApiError> {
+    let mut objects: Vec<PartialObject> = client.list(path).await?;
+    objects.retain(|PartialObject { metadata, .. }| {
+        !metadata.owner_references.is_empty() || metadata.annotations.contains_key(HELM_RELEASE)
+    });
+    objects.iter_mut().for_each(|object| kind.clone_into(&mut object.kind));
+    Ok(objects)
 }
 
 /// Returns those of `owned` that are deleted with `owner`, the nearest first.

@@ -13,7 +13,7 @@ use crate::{Client, escape};
 /// The number of objects in a collection from which it is listed.
 const OBJECTS_MIN: usize = 4;
 
-const LISTS_AT_ONCE: usize = 4;
+pub(super) const LISTS_AT_ONCE: usize = 4;
 
 /// The number of requests for single objects that are sent together.
 pub(super) const CONCURRENCY: usize = 16;

@@ -199,6 +199,23 @@ pub fn creation_rank(kind: &str) -> u8 {
     }
 }
 
+/// Returns whether two objects can be applied at once. Others may compete for a port or a volume, or be checked
+/// by a webhook against those before them.
+fn may_go_together(one: &ObjectName, next: &ObjectName) -> bool {
+    let is_independent = |name: &ObjectName| {
+        matches!(
+            (name.group(), name.kind.as_str()),
+            ("", "ConfigMap" | "Namespace" | "Secret" | "ServiceAccount")
+                | ("apps" | "rbac.authorization.k8s.io", _)
+                | ("batch", "CronJob")
+                | ("networking.k8s.io", "NetworkPolicy")
+        )
+    };
+    is_independent(one)
+        && is_independent(next)
+        && creation_rank(&one.kind) == creation_rank(&next.kind)
+}
+
 pub(crate) fn apply_path(path: &str) -> String {
     format!("{path}?fieldManager={FIELD_MANAGER}&force=true&fieldValidation=Strict")
 }

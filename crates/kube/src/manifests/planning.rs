@@ -122,6 +122,7 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
     }
     report.changes.extend(releases.changes);
     report.warnings.extend(releases.warnings);
+    report.plain_installations = releases.plain_installations;
     report.warnings.extend(comparisons.iter().filter_map(Comparison::unknown_effect));
     let edits: Vec<Edit<'_>> = comparisons.iter().filter_map(Comparison::edit).collect();
     let objects = &ClusterObjects::new(client);

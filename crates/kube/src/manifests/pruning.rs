@@ -10,7 +10,7 @@ use serde_json::{Value as Json, json};
 use super::dependents::{self, HELM_POLICY, HELM_RELEASE, Metadata, PartialObject};
 use super::ledger::{Entry, Ledger};
 use super::references::Users;
-use super::{Desired, FIELD_MANAGER, items, listing, text, uid};
+use super::{Desired, FIELD_MANAGER, items, listing, may_go_together, text, uid};
 use crate::Client;
 use crate::client::retry;
 use crate::discovery::{Discovery, ObjectName};
@@ -193,8 +193,10 @@ pub(super) async fn delete(
     stale: &[StaleObject],
     messages: &mut Vec<String>,
 ) -> Result<(), ApiError> {
-    let of_one_kind = stale.chunk_by(|one, next| one.name.kind == next.name.kind).rev();
-    for objects in of_one_kind.flat_map(|objects| objects.rchunks(listing::CONCURRENCY)) {
+    let groups = stale.chunk_by(|one, next| {
+        one.name.kind == next.name.kind || may_go_together(&one.name, &next.name)
+    });
+    for objects in groups.rev().flat_map(|objects| objects.rchunks(listing::CONCURRENCY)) {
         let results = join_all(objects.iter().rev().map(|object| delete_one(client, object))).await;
         messages.extend(results.iter().flatten().flatten().cloned());
         results.into_iter().try_for_each(|result| result.map(drop))?;

@@ -29,8 +29,7 @@ pub(super) async fn rejected_workload(
     if names.any(|it| it.kind == "LimitRange" && it.effective_namespace() == namespace)
         || !changes
             .objects
-            .client
-            .list_if_served::<Json>(&collection_path("v1", "LimitRange", namespace))
+            .collection(&collection_path("v1", "LimitRange", namespace))
             .await?
             .is_empty()
     {

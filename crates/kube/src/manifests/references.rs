@@ -7,8 +7,8 @@ use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::{Desired, items, text, uid};
-use crate::Client;
 use crate::discovery::{ObjectName, collection_path, pods_path};
+use crate::{Client, ClusterObjects};
 
 /// Kinds, each with its API.
 pub(super) type Kinds = &'static [(&'static str, &'static str)];
@@ -33,7 +33,7 @@ pub(super) struct NextObject {
 /// Returns the objects of `kinds` in `namespace` whose UIDs are not among the `leaving`. For those among the
 /// `desired` objects, the manifest counts.
 pub(super) async fn next_objects(
-    client: &Client,
+    cluster: &ClusterObjects<'_>,
     kinds: Kinds,
     namespace: &str,
     leaving: &BTreeSet<String>,
@@ -43,12 +43,9 @@ pub(super) async fn next_objects(
     let is_whole = |object: &Json| pod_spec(object).is_some() || backends(object).next().is_some();
     let mut objects = Vec::new();
     for (kind, api) in kinds {
-        let mut all: Vec<Json> =
-            client.list_if_served(&collection_path(api, kind, namespace)).await?;
-        all.retain(|live| !leaving.contains(&uid(live)));
-        for live in all {
-            let name = text(&live, "/metadata/name");
-
+        let all = cluster.collection(&collection_path(api, kind, namespace)).await?;
+        for live in all.iter().filter(|live| !leaving.contains(&uid(live))) {
+            let name = text(live, "/metadata/name");
             let manifest = desired.iter().find(|it| {
                 it.left_alone.is_none()
                     && it.name.qualified().is(kind, namespace, name)
@@ -56,7 +53,7 @@ pub(super) async fn next_objects(
             });
             let name = format!("{kind} {name}");
             objects
-                .push(NextObject { name, object: manifest.map_or(live, |it| it.object.clone()) });
+                .push(NextObject { name, object: manifest.map_or(live, |it| &it.object).clone() });
         }
     }
     Ok(objects)
@@ -90,40 +87,32 @@ pub(super) fn template_pointer(workload: &Json) -> &'static str {
 
 /// Finds what still needs the objects that are to be deleted. It lists each kind once per namespace.
 pub(super) struct Users<'a> {
-    client: &'a Client,
+    cluster: ClusterObjects<'a>,
     /// The UIDs of the objects that are deleted too.
     leaving: &'a BTreeSet<String>,
-    pods: BTreeMap<String, Vec<Json>>,
     objects: BTreeMap<(Kinds, String), Vec<NextObject>>,
 }
 
 impl<'a> Users<'a> {
     pub(super) fn new(client: &'a Client, leaving: &'a BTreeSet<String>) -> Self {
-        Self { client, leaving, pods: BTreeMap::new(), objects: BTreeMap::new() }
+        Self { cluster: ClusterObjects::new(client), leaving, objects: BTreeMap::new() }
     }
 
     /// Returns a pod that refers to `object`, and has not ended.
     pub(super) async fn pod_that_needs(
-        &mut self,
+        &self,
         object: &ObjectName,
     ) -> Result<Option<String>, ApiError> {
         if fields_for(&object.kind).is_empty() || !object.group().is_empty() {
             return Ok(None);
         }
-        let pods = match self.pods.entry(object.namespace.clone()) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => {
-                let mut pods: Vec<Json> = self.client.list(&pods_path(&object.namespace)).await?;
-                pods.retain(|pod| {
-                    !self.leaving.contains(&uid(pod))
-                        && pod.pointer("/metadata/deletionTimestamp").is_none()
-                        && !matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
-                });
-                entry.insert(pods)
-            }
-        };
-        let pod =
-            pods.iter().find(|pod| pod.get("spec").is_some_and(|spec| refers_to(spec, object)));
+        let pods = self.cluster.collection(&pods_path(&object.namespace)).await?;
+        let pod = pods.iter().find(|pod| {
+            pod.get("spec").is_some_and(|spec| refers_to(spec, object))
+                && !self.leaving.contains(&uid(pod))
+                && pod.pointer("/metadata/deletionTimestamp").is_none()
+                && !matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
+        });
         Ok(pod.map(|pod| text(pod, "/metadata/name").to_owned()))
     }
 
@@ -141,7 +130,8 @@ impl<'a> Users<'a> {
         let users = match self.objects.entry((kinds, object.namespace.clone())) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(
-                next_objects(self.client, kinds, &object.namespace, self.leaving, desired).await?,
+                next_objects(&self.cluster, kinds, &object.namespace, self.leaving, desired)
+                    .await?,
             ),
         };
         let needs_it = |user: &&NextObject| {

@@ -67,6 +67,10 @@ pub(super) struct Staying<'a> {
     pub(super) releases: Vec<&'a HelmRelease>,
 }
 
+pub(super) fn needs_node_port(object: &Json) -> bool {
+    is_service(object) && node_ports(object).next().is_some()
+}
+
 /// Explains the first node port that one of `objects` needs, and that a Service outside them has.
 pub(super) async fn find_taken_port(
     client: &Client,

@@ -20,8 +20,7 @@ pub(super) async fn joined_service(
         return Ok(None);
     }
     let namespace = edit.desired.name.effective_namespace();
-    let live: Vec<Json> =
-        changes.objects.client.list_if_served(&collection_path("v1", "Service", namespace)).await?;
+    let live = changes.objects.collection(&collection_path("v1", "Service", namespace)).await?;
     let joined =
         live.iter().filter(|it| text(it, "/spec/clusterIP") != "None" && !selects(it, edit.live));
     let next = joined.map(|service| {

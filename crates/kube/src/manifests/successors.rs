@@ -40,11 +40,12 @@ pub(super) async fn wait(
     let leaving: Vec<&Json> = leaving.filter(|it| it.pointer(POD_LABELS).is_some()).collect();
     let pending =
         if leaving.is_empty() { BTreeSet::new() } else { retry(|| pending::read(client)).await? };
+    let cluster = ClusterObjects::new(client);
     for old in leaving {
         let name = ObjectName::of(old);
         let path = format!("/api/v1/namespaces/{}/services", text(old, "/metadata/namespace"));
-        let mut services = retry(|| client.list::<Json>(&path)).await?;
-        services.retain(|service| selects(service, old));
+        let services = retry(|| cluster.collection(&path)).await?;
+        let services: Vec<_> = services.iter().filter(|service| selects(service, old)).collect();
         let successors = desired.iter().filter(|new| {
             if new.name.effective_namespace() == name.effective_namespace() {
                 services.iter().any(|it| selects(it, &new.object))

@@ -97,6 +97,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     }
     if !changes.is_empty() {
         describe_changes(&mut plan, &changes, input.diff);
+        if let Some(helm) = &mut set.helm {
+            helm.plain_installations.clone_from(&report.plain_installations);
+        }
         plan.changes.push(api.change(ApiAction::ApplyManifestSet { set, timeout_ms }));
     }
     Ok(plan)

@@ -1,12 +1,14 @@
 //! Decides which releases `up` leaves alone: those that are installed once, and those that a tool
 //! has upgraded since their entry last changed.
 
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use k3sup_rs_protocol::ApiError;
 
 use super::history::State;
 use super::{Releases, name_of};
 use crate::client::retry;
 use crate::manifests::ledger::Ledger;
+use crate::manifests::listing::CONCURRENCY;
 use crate::manifests::takeover::{Takeovers, release_warning};
 use crate::rollouts::pending;
 
@@ -17,16 +19,17 @@ impl Releases<'_> {
         if set.releases.is_empty() {
             return Ok(());
         }
-        let (mut histories, mut is_due) = (Vec::new(), false);
-        for release in &set.releases {
-            let history = self.history(&name_of(release)).await?;
+        let names: Vec<_> = set.releases.iter().map(name_of).collect();
+        let reads: Vec<_> = names.iter().map(|name| self.history(name)).collect();
+        let histories: Vec<_> = stream::iter(reads).buffered(CONCURRENCY).try_collect().await?;
+        let mut is_due = false;
+        for (release, history) in set.releases.iter().zip(&histories) {
             let is_current = history.state(release) == State::Current;
             self.current.extend(is_current.then(|| name_of(release)));
             is_due |= release.install_once || !is_current;
-            histories.push((release, history));
         }
         let takeovers = retry(|| Takeovers::read_if_relevant(client, is_due)).await?;
-        for (release, history) in histories {
+        for (release, history) in set.releases.iter().zip(histories) {
             let (name, tool) = (name_of(release), takeovers.of(&release.namespace, &release.name));
             let is_managed = if release.install_once {
                 if !history.exists() {

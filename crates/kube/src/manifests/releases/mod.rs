@@ -167,8 +167,10 @@ impl<'a> Releases<'a> {
         }
         let mut next =
             NextRevision::prepare(self.client, &helm, release, &history, warnings).await?;
+        let is_plain =
+            !next.is_upgrade() && self.set.plain_installations.contains(&name.to_string());
         // The dry run of an installation fails if the chart defines kinds that it uses.
-        let new = next.render().await;
+        let new = if is_plain { Ok(Vec::new()) } else { next.render().await };
         if let Some(problem) =
             self.find_taken_port(&name, new.as_deref().unwrap_or_default(), staying).await?
         {

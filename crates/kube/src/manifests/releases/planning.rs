@@ -17,6 +17,7 @@ use crate::discovery::ObjectName;
 use crate::manifests::display::sides;
 use crate::manifests::planning::without_diff;
 use crate::manifests::pruning::StaleObject;
+use crate::manifests::services::needs_node_port;
 
 /// Helm can take hundreds of MiB for a large chart, beside the control plane of a small server.
 const DRY_RUNS_AT_ONCE: usize = 2;
@@ -44,6 +45,7 @@ impl Releases<'_> {
         for part in parts.try_collect::<Vec<_>>().await? {
             report.changes.extend(part.changes);
             report.warnings.extend(part.warnings);
+            report.plain_installations.extend(part.plain_installations);
         }
         drop(helm);
         let stale = self.stale(staying).await?;
@@ -85,6 +87,17 @@ impl Releases<'_> {
         };
         match preview.await {
             Ok(Preview::Changes(changes)) => report.changes.extend(changes),
+            Ok(Preview::PlainInstallation(changes)) => {
+                report.changes.extend(changes);
+                report
+                    .plain_installations
+                    .extend(report.warnings.is_empty().then(|| name.to_string()));
+            }
+            // Helm would report a failed installation, and advise what the inventory may do already.
+            Ok(Preview::Unavailable(reason)) if reason.contains("no matches for kind") => {
+                let reason = "it uses a kind that the cluster does not have yet";
+                report.warnings.push(format!("{name} is checked at its turn, because {reason}"));
+            }
             Ok(Preview::Unavailable(reason)) => {
                 report.warnings.push(format!("{name} cannot be rendered yet: {reason}"));
             }
@@ -125,6 +138,8 @@ impl Releases<'_> {
             }
         };
         next.check_hooks().await?;
+        let is_plain =
+            !next.is_upgrade() && !next.has_hooks_with_data() && !new.iter().any(needs_node_port);
         let old = next.old_objects;
         match self.find_taken_port(&name, &new, staying).await? {
             // An earlier change may free the port.
@@ -144,12 +159,15 @@ impl Releases<'_> {
             }
             result => result?,
         }
-        Ok(Preview::Changes(differences(&old, &new, release.is_secret || history.is_secret())))
+        let changes = differences(&old, &new, release.is_secret || history.is_secret());
+        Ok(if is_plain { Preview::PlainInstallation(changes) } else { Preview::Changes(changes) })
     }
 }
 
 enum Preview {
     Changes(Vec<ObjectChange>),
+    /// The objects of a new release that neither replace data nor need a node port.
+    PlainInstallation(Vec<ObjectChange>),
     Unavailable(String),
 }
 

@@ -160,7 +160,7 @@ impl Releases<'_> {
         let dependents = live.iter().flat_map(|object| dependents::of(object, &owned));
         let leaving =
             dependents.map(|it| it.metadata.uid.clone()).chain(live.iter().map(uid)).collect();
-        let mut users = Users::new(self.client, &leaving);
+        let users = Users::new(self.client, &leaving);
         for name in live.iter().map(ObjectName::of) {
             if let Some(pod) = users.pod_that_needs(&name).await? {
                 return Ok(Fate::Postpone(format!("the pod {pod} still uses {name}")));

@@ -167,6 +167,10 @@ impl<'a> NextRevision<'a> {
         Ok(())
     }
 
+    pub(super) fn has_hooks_with_data(&self) -> bool {
+        !self.recreated_hooks.is_empty()
+    }
+
     /// Refuses hooks that would delete data. Helm ignores their resource policy.
     pub(super) async fn check_hooks(&self) -> Result<(), ApiError> {
         let client = self.client;
