@@ -6,13 +6,13 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::ops::Deref;
 
 use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
 use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use zeroize::Zeroizing;
 
 /// An error reading or writing a frame.
 #[derive(Debug, thiserror::Error)]
@@ -31,31 +31,41 @@ pub enum FrameError {
     Body(#[from] DeserializerError<UnexpectedEnd, Infallible>),
 }
 
-/// Serializes `message` into a frame body, without the length prefix.
-pub fn encode<T: Serialize>(message: &T) -> Result<Zeroizing<Vec<u8>>, FrameError> {
+const LENGTH_BYTES: usize = size_of::<u32>();
+
+/// The bytes of a message, which are zeroed when they are dropped.
+pub struct Frame(Vec<u8>);
+
+impl Deref for Frame {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Frame {
+    fn drop(&mut self) {
+        // `Zeroizing` writes one byte at a time, which takes longer than encrypting and sending them.
+        zeroize::zeroize_bytes(&mut self.0);
+    }
+}
+
+/// Serializes `message` after its length in a single buffer, so that a small request fits in one packet.
+pub fn encode<T: Serialize>(message: &T) -> Result<Frame, FrameError> {
     // Compute the size first: reallocating the buffer would leave unzeroed copies of secrets
     // behind.
     let length = postcard::serialized_size(message)?;
-    if length > HOST_FRAME_BYTES_MAX {
-        return Err(FrameError::TooLong(length));
-    }
-    let buffer = postcard::serialize_with_flavor(message, Vec::with_capacity(length))?;
-    Ok(Zeroizing::new(buffer))
+    let prefix = u32::try_from(length).ok().filter(|_| length <= HOST_FRAME_BYTES_MAX);
+    let prefix = prefix.ok_or(FrameError::TooLong(length))?;
+    let mut buffer = Vec::with_capacity(LENGTH_BYTES + length);
+    buffer.extend(prefix.to_be_bytes());
+    Ok(Frame(postcard::serialize_with_flavor(message, buffer)?))
 }
 
-/// Prepends the length to an encoded body in a single buffer, so that a small request fits in one
-/// packet.
-pub fn framed(body: &[u8]) -> Result<Zeroizing<Vec<u8>>, FrameError> {
-    let length = u32::try_from(body.len()).map_err(|_| FrameError::TooLong(body.len()))?;
-    let mut frame = Zeroizing::new(Vec::with_capacity(body.len() + 4));
-    frame.extend_from_slice(&length.to_be_bytes());
-    frame.extend_from_slice(body);
-    Ok(frame)
-}
-
-/// Writes an encoded body as one frame and flushes.
-pub async fn write<W: AsyncWrite + Unpin>(stream: &mut W, body: &[u8]) -> Result<(), FrameError> {
-    stream.write_all(&framed(body)?).await?;
+/// Writes `frame` and flushes.
+pub async fn write<W: AsyncWrite + Unpin>(stream: &mut W, frame: &Frame) -> Result<(), FrameError> {
+    stream.write_all(frame).await?;
     stream.flush().await?;
     Ok(())
 }
@@ -64,7 +74,7 @@ pub async fn write<W: AsyncWrite + Unpin>(stream: &mut W, body: &[u8]) -> Result
 pub async fn read<R: AsyncRead + Unpin, T: DeserializeOwned>(
     stream: &mut R,
 ) -> Result<Option<T>, FrameError> {
-    let mut head = [0_u8; 4];
+    let mut head = [0_u8; LENGTH_BYTES];
     let (first, rest) = head.split_at_mut(1);
     if stream.read(first).await? == 0 {
         return Ok(None);
@@ -74,8 +84,8 @@ pub async fn read<R: AsyncRead + Unpin, T: DeserializeOwned>(
     if length > HOST_FRAME_BYTES_MAX {
         return Err(FrameError::TooLong(length));
     }
-    let mut body = Zeroizing::new(vec![0; length]);
-    stream.read_exact(&mut body).await?;
+    let mut body = Frame(vec![0; length]);
+    stream.read_exact(&mut body.0).await?;
     Ok(Some(postcard::from_bytes(&body)?))
 }
 

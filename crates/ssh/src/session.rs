@@ -162,9 +162,8 @@ impl FrameSession {
     }
 
     async fn send(&mut self, request: &Request) -> Result<(), RemoteError> {
-        let body = frame::encode(request).map_err(|error| self.send_error(&error))?;
-        let framed = frame::framed(&body).map_err(|error| self.send_error(&error))?;
-        self.transmit(&framed).await
+        let frame = frame::encode(request).map_err(|error| self.send_error(&error))?;
+        self.transmit(&frame).await
     }
 
     /// Writes raw bytes to the executor.

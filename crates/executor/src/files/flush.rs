@@ -1,6 +1,7 @@
 //! Gets many files onto the disk with few flushes of its cache.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -9,7 +10,7 @@ use std::path::Path;
 /// The most files that are synced one by one. Syncing a file system also writes what others have left unwritten.
 const SINGLY_MAX: usize = 32;
 
-/// The magic numbers of ext4, XFS, Btrfs, tmpfs and OverlayFS. On some other file systems, `syncfs` does less than `fsync`.
+/// The magic numbers of ext4, XFS, Btrfs, tmpfs and overlayfs. On some other file systems, `syncfs` does less than `fsync`.
 const SYNCED_AS_A_WHOLE: [u32; 5] = [0xEF53, 0x5846_5342, 0x9123_683E, 0x0102_1994, 0x794C_7630];
 
 /// The files and directories that [`Self::finish`] must get onto the disk.
@@ -28,12 +29,12 @@ impl Flush {
             return Ok(());
         }
         let device = file.metadata()?.dev();
-        if !self.file_systems.contains_key(&device) {
+        if let Entry::Vacant(entry) = self.file_systems.entry(device) {
             let kind = i128::from(rustix::fs::fstatfs(&file)?.f_type);
             if !SYNCED_AS_A_WHOLE.map(i128::from).contains(&kind) {
                 return sync(&file);
             }
-            self.file_systems.insert(device, file);
+            entry.insert(file);
         }
         Ok(())
     }

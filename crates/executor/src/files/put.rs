@@ -434,8 +434,14 @@ mod tests {
             fs::write(&path, "new").unwrap();
             TemporaryFile { path, is_new: false, is_persisted: false }
         };
-        assert!(move_into_place(temporary(), &path, false, None).is_err());
-        let backup = move_into_place(temporary(), &path, true, Some((0o640, Owner::default())));
+        assert!(move_into_place(temporary(), &path, false, None, &mut BTreeSet::new()).is_err());
+        let backup = move_into_place(
+            temporary(),
+            &path,
+            true,
+            Some((0o640, Owner::default())),
+            &mut BTreeSet::new(),
+        );
         assert_eq!(fs::read_to_string(backup.unwrap().unwrap()).unwrap(), "the old content");
         assert_eq!(fs::read_to_string(&path).unwrap(), "new");
         let metadata = fs::metadata(&path).unwrap();

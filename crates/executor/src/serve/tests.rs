@@ -199,7 +199,7 @@ async fn oversized_response_is_reported_and_the_session_continues() {
 #[tokio::test]
 async fn noise_ends_the_session_with_an_error() {
     let mut caller = TestClient::greeted().await;
-    frame::write(&mut caller.stream, &[0xff; 40]).await.unwrap();
+    frame::write(&mut caller.stream, &frame::encode(&[0xff_u8; 32]).unwrap()).await.unwrap();
     assert!(caller.server.await.unwrap().is_err());
 }
 
