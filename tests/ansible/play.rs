@@ -398,3 +398,31 @@ fn a_large_copy_reports_its_progress() {
         .collect();
     assert!(sent.len() > 1 && sent.is_sorted() && sent.last() == Some(&SIZE), "{events}");
 }
+
+#[test]
+fn the_items_of_a_fetch_share_requests_and_the_last_one_for_a_place_wins() {
+    let lab = lab();
+    let path = |name: &str| lab.dir.path().join(name);
+    let fetch = |dest: &str, items: Vec<usize>| {
+        let task = format!(
+            "{{src: '{}{{{{ item }}}}', dest: {dest}, flat: true}}",
+            path("from").display()
+        );
+        let play = format!("[{{hosts: web1, tasks: [{{fetch: {task}, loop: {items:?}}}]}}]");
+        fs::write(path("fetch.yml"), play).unwrap();
+        let output = lab.ok(lab.args("play", &["fetch.yml", "-v"]));
+        output.split_whitespace().find(|word| word.starts_with("round_trips=")).unwrap().to_owned()
+    };
+    for number in 0..110 {
+        fs::write(path(&format!("from{number}")), number.to_string()).unwrap();
+    }
+    assert_eq!(fetch("got/", (0..10).collect()), fetch("got/", (10..110).collect()));
+    for number in 0..110 {
+        assert_eq!(
+            fs::read_to_string(path(&format!("got/from{number}"))).unwrap(),
+            number.to_string()
+        );
+    }
+    fetch("got/from2", vec![1, 2]);
+    assert_eq!(fs::read_to_string(path("got/from2")).unwrap(), "2");
+}

@@ -1,6 +1,7 @@
 //! Plans a job on its target host and executes the plan.
 
 mod attempts;
+mod fetching;
 mod outcome;
 mod prediction;
 mod time_limits;
@@ -170,10 +171,13 @@ impl ItemRunner<'_, '_> {
 
     async fn run_items(&mut self, mut items: &mut [JobItem]) -> Result<(), RemoteError> {
         loop {
-            let count = items.iter().take_while(|item| is_batchable(item)).count().max(1);
+            let fetch_count = fetching::count_single_fetches(items);
+            let count = items.iter().take_while(|item| is_batchable(item)).count();
+            let count = count.max(fetch_count).max(1);
             let Some((batch, rest)) = items.split_at_mut_checked(count) else { return Ok(()) };
             match batch {
                 [item] => self.run_item(item, None).await?,
+                batch if fetch_count > 0 => Box::pin(self.fetch_together(batch)).await?,
                 batch => self.run_batch(batch).await?,
             }
             items = rest;

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use k3sup_rs_ansible::modules::{FetchItem, FetchItemKind};
+use k3sup_rs_ansible::modules::{FetchItem, FetchItemKind, ModulePlan};
 use k3sup_rs_ansible::playbook::TaskLocation;
 use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
 use k3sup_rs_executor::files::Flush;
@@ -35,12 +35,56 @@ pub(crate) struct Fetcher<'a, 'c> {
     pub(crate) context: &'a RunContext<'c>,
     pub(crate) host: &'a mut HostRun,
     pub(crate) user: Option<&'a str>,
-    /// Links below it are not followed. Without it, the user has named the file itself, and a link there is
-    /// followed, as in Ansible.
-    pub(crate) mirror_root: Option<PathBuf>,
-    pub(crate) location: &'a TaskLocation,
     /// Whether anybody sees the checksums that only the result needs.
     pub(crate) shows_result: bool,
+}
+
+/// A file with its place on the control node.
+pub(crate) struct Transfer {
+    item: FetchItem,
+    destination: PathBuf,
+    /// Links below it are not followed. Without it, the user has named the file itself, and a link there is
+    /// followed, as in Ansible.
+    mirror_root: Option<PathBuf>,
+}
+
+impl Transfer {
+    pub(crate) fn all_of(plan: &ModulePlan, location: &TaskLocation) -> Vec<Self> {
+        let transfer = |item: &FetchItem| Self {
+            item: item.clone(),
+            destination: local_destination(&item.to, location),
+            mirror_root: plan.mirror_root.as_ref().map(|root| local_destination(root, location)),
+        };
+        plan.fetched.iter().map(transfer).collect()
+    }
+
+    /// Returns an empty file, and the path that it will replace.
+    fn create_copy(&self) -> std::io::Result<(NamedTempFile, PathBuf)> {
+        // A later entry of the same host may have put a link in the way.
+        self.remove_links()?;
+        let path = match self.mirror_root {
+            Some(_) => self.destination.clone(),
+            None => link_target(&self.destination)?,
+        };
+        Ok((temporary_for(&path, self.item.mode)?, path))
+    }
+
+    fn install(&self, download: Download) -> std::io::Result<Map<String, Json>> {
+        // Another host may have written to the same directory in the meantime.
+        self.remove_links()?;
+        download.temporary.persist(download.path)?;
+        set_mode(&self.destination, self.item.mode)?;
+        Ok(download.checksums.into_fields(true, &self.destination))
+    }
+
+    fn remove_links(&self) -> std::io::Result<()> {
+        let Some(root) = &self.mirror_root else { return Ok(()) };
+        clear_links(root, &self.destination, matches!(self.item.what, FetchItemKind::Link(_)))
+    }
+
+    fn write_error(&self, error: &std::io::Error) -> String {
+        format!("cannot write {}: {error}", self.destination.display())
+    }
 }
 
 /// What is left to do for a file.
@@ -59,7 +103,7 @@ struct Download {
 impl Fetcher<'_, '_> {
     pub(crate) async fn fetch_all(
         &mut self,
-        files: &[FetchItem],
+        files: &[Transfer],
     ) -> Result<Vec<Fetched>, RemoteError> {
         let mut results = Vec::new();
         for files in files.chunks(FILES_AT_ONCE) {
@@ -68,13 +112,13 @@ impl Fetcher<'_, '_> {
         Ok(results)
     }
 
-    async fn fetch_together(&mut self, files: &[FetchItem]) -> Result<Vec<Fetched>, RemoteError> {
+    async fn fetch_together(&mut self, files: &[Transfer]) -> Result<Vec<Fetched>, RemoteError> {
         let steps: Vec<Step<()>> = files.iter().map(|file| self.settle(file)).collect();
         let needed = || files.iter().zip(&steps).filter(|(_, step)| matches!(step, Step::Next(())));
         let share = HOST_FRAME_BYTES_MAX / 2 / needed().count().max(1);
         let bytes_max = u32::try_from(share).map_or(PART_BYTES, |share| share.min(PART_BYTES));
         let reads = needed().map(|(file, _)| Read::FilePart {
-            path: file.from.clone(),
+            path: file.item.from.clone(),
             offset: 0,
             bytes_max,
         });
@@ -95,24 +139,26 @@ impl Fetcher<'_, '_> {
             });
         }
         let flushed = flush.finish();
-        let finish = |(file, step)| match (step, &flushed) {
+        let finish = |(file, step): (&Transfer, Step<Download>)| match (step, &flushed) {
             (Step::Done(result), _) => result,
             (Step::Next(download), Ok(())) => {
-                self.install(file, download).map_err(|error| self.write_error(file, &error))
+                file.install(download).map_err(|error| file.write_error(&error))
             }
-            (Step::Next(_), Err(error)) => Err(self.write_error(file, error)),
+            (Step::Next(_), Err(error)) => Err(file.write_error(error)),
         };
         Ok(files.iter().zip(downloads).map(finish).collect())
     }
 
     /// Deals with `file`, unless its content must be read.
-    fn settle(&self, file: &FetchItem) -> Step<()> {
-        let destination = self.destination(file);
+    fn settle(&self, file: &Transfer) -> Step<()> {
+        let destination = &file.destination;
         let changed = |changed: bool| Map::from_iter([("changed".to_owned(), changed.into())]);
-        let result = match (self.remove_links(file), &file.what) {
+        let result = match (file.remove_links(), &file.item.what) {
             (Err(error), _) => Err(error),
-            (_, FetchItemKind::Directory) => ensure_directory(&destination, file.mode).map(changed),
-            (_, FetchItemKind::Link(target)) => ensure_symlink(&destination, target).map(changed),
+            (_, FetchItemKind::Directory) => {
+                ensure_directory(destination, file.item.mode).map(changed)
+            }
+            (_, FetchItemKind::Link(target)) => ensure_symlink(destination, target).map(changed),
             _ if destination.is_dir() => {
                 return Step::Done(Err(format!(
                     "dest is an existing directory, use a trailing slash to fetch into {}",
@@ -120,30 +166,30 @@ impl Fetcher<'_, '_> {
                 )));
             }
             (_, FetchItemKind::File(sha256) | FetchItemKind::UnverifiedFile(sha256)) => {
-                let existing = Checksums::of_file(&destination, self.shows_result).ok();
+                let existing = Checksums::of_file(destination, self.shows_result).ok();
                 let Some(checksums) = existing.filter(|checksums| checksums.has_sha256(sha256))
                 else {
                     return Step::Next(());
                 };
-                set_mode(&destination, file.mode)
-                    .map(|changed| checksums.into_fields(changed, &destination))
+                set_mode(destination, file.item.mode)
+                    .map(|changed| checksums.into_fields(changed, destination))
             }
         };
-        Step::Done(result.map_err(|error| self.write_error(file, &error)))
+        Step::Done(result.map_err(|error| file.write_error(&error)))
     }
 
     /// Writes `file` beside its destination. Its `first` part is the last if it has fewer than `bytes_max`.
     async fn download(
         &mut self,
-        file: &FetchItem,
+        file: &Transfer,
         first: Result<Bytes, String>,
         mut bytes_max: u32,
         flush: &mut Flush,
     ) -> Result<Result<Download, String>, RemoteError> {
-        let (mut part, (mut copy, path)) = match (first, self.create_copy(file)) {
+        let (mut part, (mut copy, path)) = match (first, file.create_copy()) {
             (Ok(part), Ok(copy)) => (part, copy),
             (Err(reason), _) => return Ok(Err(reason)),
-            (_, Err(error)) => return Ok(Err(self.write_error(file, &error))),
+            (_, Err(error)) => return Ok(Err(file.write_error(&error))),
         };
         let mut checksums = Checksums::new(self.shows_result);
         loop {
@@ -156,7 +202,7 @@ impl Fetcher<'_, '_> {
             let (stored, next) = if is_last {
                 (store(), None)
             } else {
-                let read = Read::FilePart { path: file.from.clone(), offset, bytes_max };
+                let read = Read::FilePart { path: file.item.from.clone(), offset, bytes_max };
                 let stored = tokio::task::spawn_blocking(store);
                 let next = self.host.read_uncached(self.context, self.user, read).await?;
                 (
@@ -166,7 +212,7 @@ impl Fetcher<'_, '_> {
             };
             (copy, checksums) = match stored {
                 Ok(stored) => stored,
-                Err(error) => return Ok(Err(self.write_error(file, &error))),
+                Err(error) => return Ok(Err(file.write_error(&error))),
             };
             match next {
                 Some(Ok(next)) => part = next,
@@ -174,58 +220,26 @@ impl Fetcher<'_, '_> {
                 None => break,
             }
         }
-        if matches!(&file.what, FetchItemKind::File(sha256) if !checksums.has_sha256(sha256)) {
+        if matches!(&file.item.what, FetchItemKind::File(sha256) if !checksums.has_sha256(sha256)) {
             return Ok(Err(format!(
                 "{} changed while it was being read; set `validate_checksum: false` to accept that",
-                file.from
+                file.item.from
             )));
         }
         let (copy, temporary) = copy.into_parts();
         let download = flush.add(copy).map(|()| Download { temporary, path, checksums });
-        Ok(download.map_err(|error| self.write_error(file, &error)))
-    }
-
-    /// Returns an empty file, and the path that it will replace.
-    fn create_copy(&self, file: &FetchItem) -> std::io::Result<(NamedTempFile, PathBuf)> {
-        // A later entry of the same host may have put a link in the way.
-        self.remove_links(file)?;
-        let destination = self.destination(file);
-        let path =
-            if self.mirror_root.is_some() { destination } else { link_target(&destination)? };
-        Ok((temporary_for(&path, file.mode)?, path))
-    }
-
-    fn install(&self, file: &FetchItem, download: Download) -> std::io::Result<Map<String, Json>> {
-        // Another host may have written to the same directory in the meantime.
-        self.remove_links(file)?;
-        download.temporary.persist(download.path)?;
-        let destination = self.destination(file);
-        set_mode(&destination, file.mode)?;
-        Ok(download.checksums.into_fields(true, &destination))
-    }
-
-    fn destination(&self, file: &FetchItem) -> PathBuf {
-        local_destination(&file.to, self.location)
-    }
-
-    fn remove_links(&self, file: &FetchItem) -> std::io::Result<()> {
-        let Some(root) = &self.mirror_root else { return Ok(()) };
-        clear_links(root, &self.destination(file), matches!(file.what, FetchItemKind::Link(_)))
-    }
-
-    fn write_error(&self, file: &FetchItem, error: &std::io::Error) -> String {
-        format!("cannot write {}: {error}", self.destination(file).display())
+        Ok(download.map_err(|error| file.write_error(&error)))
     }
 }
 
 fn part_of(
-    file: &FetchItem,
+    file: &Transfer,
     answer: Option<Result<ReadResult, HostError>>,
 ) -> Result<Bytes, String> {
     match answer {
         Some(Ok(ReadResult::File(Some(part)))) => Ok(part),
         Some(Err(error)) => Err(error.message),
-        _ => Err(format!("{} no longer exists", file.from)),
+        _ => Err(format!("{} no longer exists", file.item.from)),
     }
 }
 

@@ -18,8 +18,6 @@ use crate::execution::job::{ItemOutcome, ItemStage, JobItem};
 use crate::execution::pause_result::pause_result;
 use crate::execution::result_conditions::{apply_result_conditions, vars_with_result};
 use crate::execution::wait::{WaitLimits, pause, wait_for};
-use crate::files::fetch_file::Fetcher;
-use crate::files::source_files::local_destination;
 use crate::hosts::reconnect::{ChangeOutcome, already_applied, refuse_retry, remaining_plan};
 
 /// The result of sending a plan.
@@ -212,30 +210,6 @@ impl ItemRunner<'_, '_> {
                 let (context, user) = (self.context, self.user);
                 outcome.hint =
                     context.hooks.quote_log(context, self.host, user, None, &reason).await;
-            }
-        }
-        Ok(())
-    }
-
-    async fn fetch_files(
-        &mut self,
-        planned: &PlannedTask,
-        outcome: &mut ItemOutcome,
-    ) -> Result<(), RemoteError> {
-        let location = &self.step.task.place;
-        let mirror_root =
-            planned.plan.mirror_root.as_ref().map(|root| local_destination(root, location));
-        let shows_result = self.step.task.register.is_some() || self.context.options.verbosity > 0;
-        let (context, host, user) = (self.context, &mut *self.host, self.user);
-        let mut fetcher = Fetcher { context, host, user, mirror_root, location, shows_result };
-        for result in Box::pin(fetcher.fetch_all(&planned.plan.fetched)).await? {
-            let was_changed = outcome.changed();
-            match result {
-                Ok(fields) => outcome.result.extend(fields),
-                Err(reason) => outcome.fail(reason),
-            }
-            if (was_changed || outcome.changed()) && outcome.status == Status::Ok {
-                outcome.status = Status::Changed;
             }
         }
         Ok(())
