@@ -65,9 +65,13 @@ pub(super) fn variables(
     extra: &ExtraVars,
     documents: &[InventoryDocument],
 ) -> BTreeMap<String, Var> {
+    let mut secrecy = BTreeMap::new();
+    for InventoryDocument { document, secret, .. } in documents {
+        let entries = document.root().as_map().unwrap_or_default();
+        secrecy.extend(entries.iter().map(|entry| (&*entry.key, *secret)));
+    }
     let convert = |(name, value): (&String, &Json)| {
-        let source = documents.iter().rfind(|it| it.document.root().get(name).is_some());
-        let is_secret = source.is_some_and(|it| it.secret);
+        let is_secret = secrecy.get(name.as_str()) == Some(&true);
         (
             name.clone(),
             if is_secret { secret_variable(value.clone()) } else { variable(name, value.clone()) },

@@ -2,6 +2,7 @@
 //! and those of other tools. A variable that a template reads is the user's own, and is exempt.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use k3sup_rs_cluster::k3s::K3S_ONLY;
 use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition, did_you_mean, edit_distance};
@@ -236,22 +237,30 @@ pub(crate) fn is_node_setting(name: &str) -> bool {
     name.contains('-') && flags::setting_names().any(|known| known == name)
 }
 
+/// The cluster variables and their aliases, each with its [`letters`].
+static KNOWN_NAMES: LazyLock<Vec<(&str, String)>> = LazyLock::new(|| {
+    let aliases = ALIASES.iter().map(|(_, alias)| *alias);
+    let names = catalog::all().map(|variable| variable.name).chain(aliases);
+    names.map(|name| (name, letters(name))).collect()
+});
+
+fn letters(name: &str) -> String {
+    name.replace(['_', '-'], "").to_ascii_lowercase()
+}
+
 /// Returns the cluster variable that `name` probably misspells. This tolerates fewer edits than
 /// `did_you_mean`, because any name may belong to the user's own playbooks.
 pub(super) fn similar_variable(name: &str) -> Option<&'static str> {
-    let aliases = ALIASES.iter().map(|(_, alias)| *alias);
-    let known = || catalog::all().map(|variable| variable.name).chain(aliases.clone());
-    let letters = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
+    let known = || KNOWN_NAMES.iter().map(|(name, _)| *name);
     let written = letters(name);
-    let is_respelled = |known: &&str| {
-        let known = letters(known);
-        known == written
-            || written.strip_prefix("k3s").is_some_and(|rest| rest == known)
-            || known.strip_suffix("ies").is_some_and(|stem| written == format!("{stem}y"))
-    };
+    let respelled = KNOWN_NAMES.iter().find(|(_, known)| {
+        *known == written
+            || written.strip_prefix("k3s") == Some(known)
+            || known.strip_suffix("ies").is_some_and(|stem| written.strip_suffix('y') == Some(stem))
+    });
     // k3s-ansible has `server_config_yaml` and `agent_config_yaml`.
     let config_of_role = ["server_config", "agent_config"].contains(&name).then_some(CONFIG);
-    known().find(is_respelled).or(config_of_role).or_else(|| {
+    respelled.map(|(name, _)| *name).or(config_of_role).or_else(|| {
         let edits_max = match name.len() {
             0..=4 => 0,
             5..=11 => 1,
@@ -263,7 +272,12 @@ pub(super) fn similar_variable(name: &str) -> Option<&'static str> {
         // Each missing letter takes an edit, and counting those is much faster than the distance.
         let lacks_few =
             |from: &str, to: &str| from.chars().filter(|it| !to.contains(*it)).count() <= edits_max;
-        did_you_mean(name, known().filter(|it| lacks_few(name, it) && lacks_few(it, name)))
+        let is_near = |known: &&str| {
+            known.len().abs_diff(name.len()) <= edits_max
+                && lacks_few(name, known)
+                && lacks_few(known, name)
+        };
+        did_you_mean(name, known().filter(is_near))
             .filter(|known| edit_distance(name, known) <= edits_max && !has_other_word(known))
     })
 }
