@@ -83,11 +83,11 @@ impl Site {
         site
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.network.dir.path().join(name)
     }
 
-    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+    pub fn write(&self, name: &str, content: impl AsRef<[u8]>) {
         fs::write(self.path(name), content).expect("a file");
     }
 
@@ -142,6 +142,7 @@ impl Site {
         let config = format!(
             "[defaults]\nforks = 10\ninterpreter_python = /usr/bin/python3\nlocal_tmp = {dir}/tmp\n\
              strategy_plugins = {mitogen}/plugins/strategy\n\
+             collections_path = {PEERS}/../../ansible-collections\n\
              [ssh_connection]\npipelining = True\ncontrol_path_dir = {dir}/cp\n\
              ssh_args = -o ControlMaster=auto -o ControlPersist=60s\n",
             dir = self.network.dir.path().display(),
@@ -151,7 +152,7 @@ impl Site {
     }
 
     /// Returns a command that runs on the control node.
-    fn command(&self, program: impl AsRef<Path>) -> Command {
+    pub fn command(&self, program: impl AsRef<Path>) -> Command {
         let network = self.link.as_ref().map_or(&self.network, |link| &link.control);
         let mut command = network.command("env");
         command.current_dir(self.network.home()).args(["-i", "LANG=C.UTF-8", "NO_COLOR=1"]);
@@ -162,7 +163,7 @@ impl Site {
     }
 
     /// Returns the command with which `tool` runs a playbook.
-    fn play(&self, tool: Tool, playbook: &Path) -> Command {
+    pub fn play(&self, tool: Tool, playbook: &Path) -> Command {
         let mut command;
         if matches!(tool, Tool::Ours | Tool::Baseline) {
             command = self.command(self.path(tool.name()).join("k3sup-rs"));
@@ -222,6 +223,18 @@ impl Site {
             assert!(there.starts_with(sum), "{tool:?}: {there}");
         }
         took
+    }
+
+    /// Returns the command with which rsync copies `from` to `to`, where `HOST` stands for the first host.
+    #[allow(dead_code, reason = "the benchmark `wide` uses it")]
+    pub fn rsync(&self, from: &str, to: &str) -> Command {
+        let (key, known_hosts) = (self.network.key(), self.path("known_hosts"));
+        let (key, known_hosts) = (key.display(), known_hosts.display());
+        let host = format!("root@{}", self.machines[0].address);
+        let mut command = self.command("rsync");
+        command.arg("-ae").arg(format!("ssh -F none -i {key} -o UserKnownHostsFile={known_hosts}"));
+        command.args([from, to].map(|path| path.replace("HOST", &host)));
+        command
     }
 
     /// Undoes a workload, removes what the tools cache on the hosts, and closes Ansible's

@@ -47,6 +47,8 @@ pub struct Network {
     name: String,
     number: u32,
     tree: PathBuf,
+    /// Holds the machines' layers if `BENCH_DIR` selects a real disk for them.
+    disks: Option<tempfile::TempDir>,
 }
 
 /// A booted machine.
@@ -113,7 +115,9 @@ impl Network {
         let name = format!("k3sup-{}-{number}", std::process::id());
         let dir = tempfile::tempdir().expect("temporary directory");
         let password = format!("become-{:016x}", rand::random::<u64>());
-        let network = Self { dir, password, runs_pods: false, name, number, tree };
+        let disks = std::env::var_os("BENCH_DIR").map(tempfile::tempdir_in);
+        let disks = disks.transpose().expect("a directory in BENCH_DIR");
+        let network = Self { dir, password, runs_pods: false, name, number, tree, disks };
         run_checked("ip", &["netns", "add", &network.name]);
         network.ip(&["link", "set", "lo", "up"]);
         network.ip(&["link", "add", "br0", "type", "bridge"]);
@@ -169,7 +173,12 @@ impl Network {
         // A file system for each machine lets a test fill one disk.
         let disk = self.layers().join(name);
         fs::create_dir_all(&disk).expect("directory");
-        run_checked("mount", &["-t", "tmpfs", "-o", "mode=0755", "tmpfs", text(&disk)]);
+        if let Some(source) = self.disks.as_ref().map(|disks| disks.path().join(name)) {
+            fs::create_dir_all(&source).expect("directory");
+            run_checked("mount", &["--bind", text(&source), text(&disk)]);
+        } else {
+            run_checked("mount", &["-t", "tmpfs", "-o", "mode=0755", "tmpfs", text(&disk)]);
+        }
         let layer = |kind: &str| {
             let path = disk.join(kind);
             fs::create_dir_all(&path).expect("directory");

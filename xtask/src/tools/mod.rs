@@ -247,9 +247,11 @@ fn ansible(sh: &Shell) -> Result<PathBuf> {
 fn ansible_benchmark(sh: &Shell) -> Result<PathBuf> {
     let peers = [ANSIBLE_CORE, "mitogen==0.3.54", "pyinfra==3.10.0"];
     python::venv(sh, &target_dir(sh, "ansible-bench")?, &peers)?;
-    apt::provide(sh, &[("wirefilter", "vde2")])?;
-    let python = ["python3", "python3-apt"].map(str::to_owned);
-    let image = host_image::install(sh, "bench-hosts", &python)?;
+    // Some of the built-in modules are in collections there.
+    ansible(sh)?;
+    apt::provide(sh, &[("wirefilter", "vde2"), ("rsync", "rsync"), ("time", "time")])?;
+    let packages = ["python3", "python3-apt", "cron", "git", "kmod", "rsync", "ufw"];
+    let image = host_image::install(sh, "bench-hosts", &packages.map(str::to_owned))?;
     host_image::cache_packages(sh, &image, &["nginx", "logrotate"])?;
     Ok(image)
 }
