@@ -70,6 +70,10 @@ fn add_inventory(
         }
     };
     let config = if is_play { AnsibleConfig::find()? } else { project_config(Path::new("."))? };
+    // `play` reports this with the other findings about the configuration.
+    if let Some(warning) = config.plays.config.untrusted_file_warning().filter(|_| !is_play) {
+        note(warning);
+    }
     let unused = config.access_settings();
     if !is_play && !unused.is_empty() {
         note(format!(

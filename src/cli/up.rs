@@ -59,7 +59,7 @@ pub(crate) struct Args {
     drain: DrainForceArgs,
 }
 
-/// Brings the cluster up and prints how to access it.
+/// Brings the cluster up, and prints how to access it the first time.
 pub(crate) async fn run(mut args: Args) -> Result<(), Failure> {
     args.run.preflight = Preflight { skip: args.skip_preflight, force: args.force };
     args.run.quiet = args.quiet;
@@ -72,8 +72,8 @@ pub(crate) async fn run(mut args: Args) -> Result<(), Failure> {
     ]);
     context.options.accepted_risks.extend(args.allow_empty_cluster.then_some(Risk::EmptyCluster));
     context.options.from_cluster = args.from_cluster;
-    let UpOutcome { inventory, credentials } = up(&context).await?;
-    if args.run.output != Format::Text || args.quiet {
+    let UpOutcome { inventory, credentials, is_first } = up(&context).await?;
+    if args.run.output != Format::Text || args.quiet || !is_first {
         return Ok(());
     }
     let next = match credentials {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{HumanBytes, ProgressBar, ProgressState, ProgressStyle};
 use k3sup_rs_runner::event::Event;
 use k3sup_rs_terminal::output::progress_display;
 
@@ -88,9 +88,9 @@ impl LiveProgress {
     fn upload(&mut self, host: &str, done_bytes: u64, total_bytes: u64) {
         let bar = self.uploads.entry(host.to_owned()).or_insert_with(|| {
             let bar = progress_display().add(ProgressBar::new(total_bytes));
-            let template = "{prefix:20} {bar:30} {bytes:>10}/{total_bytes} {bytes_per_sec}";
+            let template = "{prefix:20} {bar:30} {bytes:>10}/{total_bytes} {rate}";
             if let Ok(style) = ProgressStyle::with_template(template) {
-                bar.set_style(style);
+                bar.set_style(style.with_key("rate", write_rate));
             }
             bar.set_prefix(clean(host));
             bar
@@ -104,5 +104,29 @@ impl LiveProgress {
 
     fn end_upload(&mut self, host: &str) {
         self.uploads.remove(host).iter().for_each(ProgressBar::finish_and_clear);
+    }
+}
+
+fn write_rate(state: &ProgressState, text: &mut dyn std::fmt::Write) {
+    if let Some(rate) = rate(state.pos(), state.elapsed()) {
+        // The text is in memory.
+        let _ = write!(text, "{}/s", HumanBytes(rate));
+    }
+}
+
+/// Returns the bytes per second. The first part is counted before it has left, so a shorter time gives any rate.
+fn rate(bytes: u64, elapsed: Duration) -> Option<u64> {
+    let milliseconds = u64::try_from(elapsed.as_millis()).ok().filter(|count| *count >= 1000)?;
+    Some(bytes.saturating_mul(1000) / milliseconds)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_is_shown_once_it_has_been_measured_for_a_second() {
+        assert_eq!(rate(4 << 20, Duration::from_millis(1)), None);
+        assert_eq!(rate(4 << 20, Duration::from_secs(2)), Some(2 << 20));
     }
 }

@@ -10,7 +10,7 @@ use k3sup_rs_runner::event::{Event, HIDDEN, HostRecap, Status, TaskResult};
 use super::checks;
 use super::kubernetes_messages::shorten;
 use super::style::Paint;
-use super::text::{self, COUNTS, Detail, RecapColumn, clean};
+use super::text::{self, Detail, clean};
 
 /// Steps that take at least this long are shown with their duration.
 const SHOW_DURATION_AFTER: Duration = Duration::from_secs(2);
@@ -27,8 +27,8 @@ const LOG_WIDTH: usize = 100;
 /// The maximum number of hosts named in a line.
 const NAMED_MAX: usize = 5;
 
-/// The maximum number of hosts that each get a recap line. Above it, successful hosts with equal
-/// counts share a line.
+/// The maximum number of hosts that each get a recap line. Above it, successful hosts with the
+/// same outcome share a line.
 const RECAP_MAX: usize = 10;
 
 /// A step of the playbook, on the hosts of a batch.
@@ -285,24 +285,19 @@ impl CompactOutput {
     }
 
     fn recap(&self, hosts: &[HostRecap], elapsed_ms: u64) -> Vec<String> {
-        let rows = rows(hosts);
+        let change_label = if self.check { "would change" } else { "changed" };
+        let rows = rows(hosts, change_label);
         let width = rows.iter().map(|row| row.host.chars().count()).max().unwrap_or(0);
-        // Omit columns that are zero for every host.
-        let is_shown = |(name, count): &&RecapColumn| {
-            ["ok", "changed"].contains(name) || hosts.iter().any(|host| count(host) > 0)
-        };
-        let columns: Vec<&RecapColumn> = COUNTS.iter().filter(is_shown).collect();
         let mut lines = vec![String::new()];
         for host in &rows {
             let name = text::recap_name(host, width, self.detail.style);
-            lines.push(format!("{name} : {}", text::counts(host, &columns)));
+            lines.push(format!("{name} : {}", outcome(host, change_label)));
         }
         let count_hosts =
             |predicate: fn(&HostRecap) -> bool| hosts.iter().filter(|host| predicate(host)).count();
         let changed = count_hosts(|host| host.changed > 0);
         let failed = count_hosts(|host| host.failed + host.unreachable > 0);
         let host_count = hosts.len();
-        let change_label = if self.check { "would change" } else { "changed" };
         let summary = match (changed, failed) {
             // The run did not get far enough to know that there is nothing to change.
             (0, 0) if self.is_aborted => return Vec::new(),
@@ -336,13 +331,23 @@ pub(super) fn join_within(names: &[String], width: usize) -> Vec<String> {
     lines
 }
 
+/// The numbers of a built-in operation's steps would tell its user nothing.
+fn outcome<'a>(host: &HostRecap, change_label: &'a str) -> &'a str {
+    match host {
+        HostRecap { unreachable: 1.., .. } => "unreachable",
+        HostRecap { failed: 1.., .. } => "failed",
+        HostRecap { changed: 1.., .. } => change_label,
+        _ => "unchanged",
+    }
+}
+
 /// Returns the rows of the recap. Each failed host gets its own row.
-fn rows(hosts: &[HostRecap]) -> Vec<HostRecap> {
-    let counts = |host: &HostRecap| COUNTS.map(|(_, count)| count(host));
+fn rows(hosts: &[HostRecap], change_label: &str) -> Vec<HostRecap> {
+    let outcome = |host: &HostRecap| outcome(host, change_label);
     let mut rows: Vec<(&HostRecap, usize)> = Vec::new();
     for host in hosts {
         let can_share_row = hosts.len() > RECAP_MAX && host.failed + host.unreachable == 0;
-        match rows.iter_mut().find(|(first, _)| can_share_row && counts(first) == counts(host)) {
+        match rows.iter_mut().find(|(first, _)| can_share_row && outcome(first) == outcome(host)) {
             Some((_, more)) => *more += 1,
             None => rows.push((host, 0)),
         }

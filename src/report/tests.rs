@@ -213,7 +213,7 @@ fn unreachable_hosts_lead_with_the_cause_and_share_their_hint() {
 }
 
 #[test]
-fn large_recap_merges_successful_hosts_with_equal_counts() {
+fn large_recap_merges_successful_hosts_with_the_same_outcome() {
     let host = |number: u32| HostRecap {
         host: format!("agent{number}"),
         ok: 9,
@@ -226,10 +226,10 @@ fn large_recap_merges_successful_hosts_with_equal_counts() {
         CompactOutput::new(Detail::default(), None).event(&recap, Duration::ZERO),
         [
             "",
-            "agent1 and 246 more : ok=9    changed=0    unreachable=0",
-            "agent7              : ok=9    changed=1    unreachable=0",
-            "agent249            : ok=9    changed=0    unreachable=1",
-            "agent250            : ok=9    changed=0    unreachable=1",
+            "agent1 and 246 more : unchanged",
+            "agent7              : changed",
+            "agent249            : unreachable",
+            "agent250            : unreachable",
             "changed 1 of 250 hosts, failed on 2, 0.0 s",
         ]
     );

@@ -21,10 +21,10 @@ pub(crate) struct Detail {
 }
 
 /// A recap column: its name in Ansible and its value for a host.
-pub(super) type RecapColumn = (&'static str, fn(&HostRecap) -> u32);
+type RecapColumn = (&'static str, fn(&HostRecap) -> u32);
 
 /// The columns of the recap, in Ansible's order.
-pub(super) const COUNTS: [RecapColumn; 7] = [
+const COUNTS: [RecapColumn; 7] = [
     ("ok", |host| host.ok),
     ("changed", |host| host.changed),
     ("unreachable", |host| host.unreachable),
@@ -181,8 +181,7 @@ fn recap(hosts: &[HostRecap], elapsed_ms: u64, detail: Detail) -> Vec<String> {
 }
 
 fn recap_line(host: &HostRecap, width: usize, detail: Detail) -> String {
-    let mut line =
-        format!("{} : {}", recap_name(host, width, detail.style), counts(host, &COUNTS.each_ref()));
+    let mut line = format!("{} : {}", recap_name(host, width, detail.style), counts(host));
     if detail.verbosity > 0 {
         line.extend(["    round_trips=", &host.round_trips.to_string()]);
     }
@@ -201,9 +200,9 @@ pub(super) fn recap_name(host: &HostRecap, width: usize, style: Style) -> String
     style.paint(paint, &format!("{:<width$}", host.host))
 }
 
-/// Formats the given columns for a host, like `ok=2    changed=1`.
-pub(super) fn counts(host: &HostRecap, columns: &[&RecapColumn]) -> String {
-    let counts = columns.iter().map(|(name, count)| format!("{name}={:<4}", count(host)));
+/// Formats the columns for a host, like `ok=2    changed=1`.
+fn counts(host: &HostRecap) -> String {
+    let counts = COUNTS.iter().map(|(name, count)| format!("{name}={:<4}", count(host)));
     counts.collect::<Vec<_>>().join(" ").trim_end().to_owned()
 }
 

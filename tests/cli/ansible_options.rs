@@ -44,7 +44,7 @@ fn inventories_come_from_options_variables_and_the_file() {
     project.run("ANSIBLE_INVENTORY=hosts,last play play.yml", 0, &["x=2"]);
     project.run("play play.yml -i hosts -i last -i more", 0, &["x=1"]);
     project.run("exec -i hosts -i last -m debug -a var=x", 0, &["2"]);
-    project.run("status -i hosts -i typo", 5, &["typo:1:1: cannot be read"]);
+    project.run("status -i hosts -i typo", 5, &["typo does not exist"]);
     project.write("inventory.yaml", "{}");
     project.run("play play.yml", 0, &["x=1"]);
     project.run("inventory list", 0, &["using inventory.yaml, not the configured hosts, more"]);
@@ -54,8 +54,8 @@ fn inventories_come_from_options_variables_and_the_file() {
 fn a_missing_inventory_is_a_warning_only_for_playbooks() {
     let project = project("", "{ping: {}}");
     project.run("play play.yml -i typo", 0, &["typo does not exist; only localhost"]);
-    project.run("up -i typo", 5, &["typo:1:1: cannot be read"]);
-    project.run("ANSIBLE_INVENTORY=typo up", 5, &["typo:1:1: cannot be read"]);
+    project.run("up -i typo", 5, &["typo does not exist"]);
+    project.run("ANSIBLE_INVENTORY=typo up", 5, &["typo does not exist"]);
     project.write("ansible.cfg", "[inventory]\nunparsed_is_failed = true\n");
     project.run("play play.yml -i typo", 5, &["typo does not exist"]);
     project.run("play play.yml -i typo -i hosts", 0, &["typo does not exist"]);

@@ -135,7 +135,7 @@ fn broken_inventories_are_refused_with_file_line_and_column() {
     TestHome::new().refuses(
         UP,
         5,
-        &["inv.yaml:1:1: cannot be read: No such file", "-i inventories/lab.yaml"],
+        &["the inventory inv.yaml does not exist", "k3sup-rs init", "-i inventories/lab.yaml"],
     );
 }
 

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value as Json;
 
-use crate::support::{Lab, prerequisites, shown};
+use crate::support::{Lab, prerequisites, shown, unchanged_hosts};
 
 #[test]
 #[ignore = "needs Chromium: run `cargo xtask test`"]
@@ -103,13 +103,13 @@ fn reboots_only_hosts_that_require_it(lab: &Lab) {
     };
     let need = lab.host_dir("server2").join("run/reboot-required");
     let nothing = lab.operate_ok(&["os", "upgrade"]);
-    assert_eq!(nothing.matches("changed=0").count(), 4, "{nothing}");
+    assert_eq!(unchanged_hosts(&nothing), 4, "{nothing}");
     std::fs::write(&need, "").unwrap();
     let check = lab.operate(&["reboot", "--check"]);
     assert_eq!(check.status.code(), Some(7), "{}", shown(&check));
     let before = [pid("server1"), pid("server2"), pid("server3")];
     let printed = lab.operate_ok(&["reboot"]);
-    assert_eq!(printed.matches("changed=0").count(), 3, "{printed}");
+    assert_eq!(unchanged_hosts(&printed), 3, "{printed}");
     assert!(printed.contains("  server2: "), "{printed}");
     let after = [pid("server1"), pid("server2"), pid("server3")];
     assert!(before[0] == after[0] && before[1] != after[1] && before[2] == after[2], "{printed}");

@@ -7,7 +7,7 @@ use k3sup_rs_store::rpc::client::connect;
 use k3sup_rs_store::rpc::pb::etcdserverpb as pb;
 
 use crate::support::store::Store;
-use crate::support::{Lab, prerequisites, shown, wait_for};
+use crate::support::{Lab, prerequisites, shown, unchanged_hosts, wait_for};
 
 /// Returns a lab with three servers and a load balancer.
 fn load_balanced_lab(patient: bool) -> Lab {
@@ -46,7 +46,7 @@ fn requests_through_haproxy_survive_the_loss_of_each_server() {
     let lab = load_balanced_lab(false);
     lab.up(&[]);
     let second = lab.up(&[]);
-    assert_eq!(second.matches("changed=0").count(), 4, "{second}");
+    assert_eq!(unchanged_hosts(&second), 4, "{second}");
     let store = Store::at(&lab, &[format!("https://{}:2379", address(&lab))]);
     for number in 1..=3 {
         let server = format!("server{number}");

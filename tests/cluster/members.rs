@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 use crate::support::cluster::{Writer, assert_one_cluster};
 use crate::support::seed::{Random, max_kills};
 use crate::support::store::Store;
-use crate::support::{Lab, leader, shown, wait_for};
+use crate::support::{Lab, leader, shown, unchanged_hosts, wait_for};
 
 fn member_id(status: &Json, node: &str) -> String {
     let members = status["members"].as_array().unwrap();
@@ -48,7 +48,7 @@ fn assert_no_writes_lost(lab: &Lab, writer: Writer, servers: &[usize]) {
 #[track_caller]
 fn assert_up_changes_nothing(lab: &Lab, hosts: usize) {
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), hosts, "{again}");
+    assert_eq!(unchanged_hosts(&again), hosts, "{again}");
 }
 
 #[test]
@@ -314,7 +314,7 @@ fn a_single_server_becomes_the_first_of_three_with_its_data() {
     );
     std::fs::write(&lab.inventory, text + &more).unwrap();
     let printed = lab.up(&[]);
-    assert!(!printed.contains("failed="), "{printed}");
+    assert!(!printed.contains(" : failed"), "{printed}");
     let status = lab.wait_until_healthy(3, 3);
     assert_eq!(status["cluster_id"], cluster);
     assert_no_writes_lost(&lab, writer, &[1, 2, 3]);

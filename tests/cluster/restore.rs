@@ -7,7 +7,7 @@ use crate::support;
 use crate::support::cluster::{Writer, assert_one_cluster, cluster_on_disk};
 use crate::support::seed::{Random, max_kills};
 use crate::support::store::{Pairs, Store, retry_transient};
-use crate::support::{Lab, wait_for};
+use crate::support::{Lab, unchanged_hosts, wait_for};
 
 const ALL: [usize; 3] = [1, 2, 3];
 
@@ -86,7 +86,7 @@ fn a_running_cluster_is_restored_and_rolled_back() {
     }
     assert_healthy(&lab, 4);
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), 4, "{again}");
+    assert_eq!(unchanged_hosts(&again), 4, "{again}");
 
     let printed = lab.ok(lab.args("restore", &["--rollback"]));
     assert!(printed.contains("everything written since that restore is removed"), "{printed}");

@@ -17,7 +17,7 @@ use k3sup_rs_store::rpc::pb::etcdserverpb::PutRequest;
 use serde_json::Value as Json;
 
 use crate::support::store::{MAX_TRANSIENT_ERRORS, Store, is_transient};
-use crate::support::{Lab, shown, wait_for};
+use crate::support::{Lab, shown, unchanged_hosts, wait_for};
 
 /// Background clients that send requests until they are stopped.
 struct BackgroundClients {
@@ -242,7 +242,7 @@ fn certificates_and_the_token_are_replaced_and_no_call_fails() {
     assert_eq!(request_status(&lab, 1, &own, "POST", "/v1-k3sup/node-delete", forget), 200);
     wait_for("the agent to be a new node", || created().filter(|now| *now > before));
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), 4, "{again}");
+    assert_eq!(unchanged_hosts(&again), 4, "{again}");
     assert_members_agree(&lab);
 }
 
@@ -267,7 +267,7 @@ fn a_new_agent_token_invalidates_the_old_one() {
     // The server token is unchanged.
     assert_eq!(token_status(&lab, 2, token(&lab).password.expose()), 200);
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), 3, "{again}");
+    assert_eq!(unchanged_hosts(&again), 3, "{again}");
 }
 
 /// Runs a CA rotation whose last stage fails on `host`. A kill could come too late.
@@ -361,5 +361,5 @@ fn ca_rotation_keeps_clients_working_and_retires_the_old_cas() {
     lab.up(&[]);
     assert_members_agree(&lab);
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), 4, "{again}");
+    assert_eq!(unchanged_hosts(&again), 4, "{again}");
 }

@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 use crate::support::cluster::{Writer, assert_one_cluster};
 use crate::support::s3::S3;
 use crate::support::store::Store;
-use crate::support::{Lab, shown, wait_for};
+use crate::support::{Lab, shown, unchanged_hosts, wait_for};
 
 /// The timeout for fetching a server's metrics.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -356,7 +356,7 @@ fn s3_holds_copies_and_its_failures_harm_nothing() {
     let second = std::fs::read_to_string(config("server2").join("config.yaml")).unwrap();
     assert!(first.contains("\"0 3 1 1 *\"") && second.contains("\"10 3 1 1 *\""), "{second}");
     assert!(!first.contains("s3cr3tkey"));
-    assert!(lab.up(&[]).contains("changed=0"));
+    assert!(unchanged_hosts(&lab.up(&[])) > 0);
 
     snapshot_ok(&lab, &["save", "--all"]);
     let list = listed(&lab);

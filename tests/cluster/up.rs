@@ -1,7 +1,7 @@
 //! `up` from an inventory to a running cluster, including failures, with real processes over real
 //! SSH.
 
-use crate::support::{Lab, shown, wait_for};
+use crate::support::{Lab, shown, unchanged_hosts, wait_for};
 
 /// Asserts the state that `up` waited for: all nodes have joined and all servers vote. Health is
 /// only awaited, because a member may be slow to respond at any moment.
@@ -23,7 +23,7 @@ fn one_command_makes_a_cluster_and_a_second_one_changes_nothing() {
     for part in [
         "Set up the servers, one at a time\n  server1: ",
         " changes (",
-        "\nagent2  : ok=",
+        "\nagent2  : changed\n",
         "changed 5 of 5",
     ] {
         assert!(first.contains(part), "{part}: {first}");
@@ -38,7 +38,8 @@ fn one_command_makes_a_cluster_and_a_second_one_changes_nothing() {
     assert_eq!(nodes.matches("control-plane,etcd").count(), 3, "{nodes}");
 
     let second = lab.up(&["-v"]);
-    assert_eq!(second.matches("changed=0").count(), 5, "{second}");
+    assert!(first.contains("To inspect") && !second.contains("To inspect"), "{first}{second}");
+    assert_eq!(unchanged_hosts(&second), 5, "{second}");
     let trips = second.lines().filter_map(|line| {
         line.split_whitespace().find_map(|word| word.strip_prefix("round_trips="))
     });

@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 use crate::support::cluster::{Writer, assert_one_cluster};
 use crate::support::seed::{Random, max_kills};
 use crate::support::store::Store;
-use crate::support::{BINARY, Lab, build, shown, wait_for};
+use crate::support::{BINARY, Lab, build, shown, unchanged_hosts, wait_for};
 
 /// Returns a copy of this program that reports another version.
 fn build(lab: &Lab, version: &str) -> PathBuf {
@@ -128,7 +128,7 @@ fn mixed_versions_serve_one_cluster_during_an_upgrade() {
         assert!(!binary(&lab, host, ".upgrading").exists());
     }
     let again = upgraded(&lab, &next, &[]);
-    assert_eq!(again.matches("changed=0").count(), 4, "{again}");
+    assert_eq!(unchanged_hosts(&again), 4, "{again}");
     let snapshots = lab.ok(["snapshot", "list", "-i", lab.inventory_path()]);
     assert_eq!(
         snapshots.matches("pre-upgrade").count(),
@@ -137,7 +137,7 @@ fn mixed_versions_serve_one_cluster_during_an_upgrade() {
     );
     // An older control node does not replace the newer binary.
     let up = lab.up(&[]);
-    assert_eq!(up.matches("changed=0").count(), 4, "{up}");
+    assert_eq!(unchanged_hosts(&up), 4, "{up}");
 
     let back = lab.run(["upgrade", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(back.status.code(), Some(6), "{}", shown(&back));
@@ -168,7 +168,7 @@ fn a_binary_that_fails_to_start_is_rolled_back() {
         assert!(!binary(&lab, host, ".upgrading").exists());
     }
     let up = lab.up(&[]);
-    assert_eq!(up.matches("changed=0").count(), 3, "{up}");
+    assert_eq!(unchanged_hosts(&up), 3, "{up}");
     assert_no_writes_lost(&lab, writer);
 }
 

@@ -9,7 +9,7 @@ use serde_json::Value as Json;
 use crate::support;
 use crate::support::drill::verdict;
 use crate::support::store::Store;
-use crate::support::{Lab, shown, wait_for};
+use crate::support::{Lab, shown, unchanged_hosts, wait_for};
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
@@ -80,7 +80,7 @@ fn the_drill_measures_outages_loses_nothing_and_restarts_services() {
         lab.wait_until_healthy(3, 3);
     }
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), 3, "{again}");
+    assert_eq!(unchanged_hosts(&again), 3, "{again}");
 }
 
 #[test]

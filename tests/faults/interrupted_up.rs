@@ -7,7 +7,7 @@ use std::time::Instant;
 use serde_json::Value as Json;
 
 use crate::support::seed::{Random, max_kills};
-use crate::support::{Lab, shown};
+use crate::support::{Lab, shown, unchanged_hosts};
 
 const SERVERS: usize = 3;
 const AGENTS: usize = 1;
@@ -66,7 +66,7 @@ fn files(lab: &Lab) -> BTreeMap<String, String> {
 /// Asserts that the state equals that of an uninterrupted run, and that `up` changes nothing.
 fn check(lab: &Lab, cluster: Option<&str>, expected: &BTreeMap<String, String>) {
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), NODES, "{again}");
+    assert_eq!(unchanged_hosts(&again), NODES, "{again}");
     let status = lab.wait_until_healthy(SERVERS, NODES);
     let id = status["cluster_id"].as_str().unwrap();
     assert_eq!(clusters(lab), BTreeSet::from([id.to_owned()]));

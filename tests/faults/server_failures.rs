@@ -11,7 +11,7 @@ use serde_json::Value as Json;
 use tonic::{Code, Status};
 
 use crate::support::store::Store;
-use crate::support::{Lab, wait_for};
+use crate::support::{Lab, unchanged_hosts, wait_for};
 
 /// Returns the numbers of all servers except those in `away`.
 fn others(away: &[usize]) -> Vec<usize> {
@@ -219,7 +219,7 @@ fn a_server_that_lost_its_disk_comes_back_as_a_new_member() {
         assert_same_data(&lab);
     }
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), 3, "{again}");
+    assert_eq!(unchanged_hosts(&again), 3, "{again}");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::process::Output;
 
 use crate::fleet::{Fleet, MachineSpec};
 use crate::machines::Login;
-use crate::support::{shown, wait_for};
+use crate::support::{shown, unchanged_hosts, wait_for};
 
 const HOSTS: [MachineSpec; 2] = [("server1", 11, Login::Root), ("agent1", 21, Login::Password)];
 
@@ -43,7 +43,7 @@ fn failures_are_reported_and_the_next_run_recovers() {
     pulled_cable(&fleet);
     changed_key(&fleet);
     let last = fleet.ok("up", &["--yes"]);
-    assert_eq!(last.matches("changed=0 ").count(), 2, "{last}");
+    assert_eq!(unchanged_hosts(&last), 2, "{last}");
 }
 
 /// Checks that nothing is uploaded to a host with another architecture or an old C library.
@@ -112,7 +112,7 @@ fn pulled_cable(fleet: &Fleet) {
     fleet.network.cable(agent, false);
     let output = up(fleet, &[]);
     fleet.network.cable(agent, true);
-    refused(&output, 4, &["agent1", "server1 : ok="]);
+    refused(&output, 4, &["agent1", "server1 : "]);
     wait_for("agent1 to be reached again", || {
         fleet.network.on(agent, "true").status.success().then_some(())
     });
@@ -130,5 +130,5 @@ fn changed_key(fleet: &Fleet) {
         "agent1",
         "cd /etc/ssh && rm ssh_host_* && mv was/* . && rmdir was && systemctl restart ssh",
     );
-    refused(&output, 4, &["agent1", "key", "SHA256:", "server1 : ok="]);
+    refused(&output, 4, &["agent1", "key", "SHA256:", "server1 : "]);
 }

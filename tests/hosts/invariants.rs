@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 
 use crate::fleet::Fleet;
 use crate::support::cluster::{MemberProbe, Writer, assert_one};
-use crate::support::{is_healthy, wait_for};
+use crate::support::{is_healthy, unchanged_hosts, wait_for};
 
 /// Runs a test in its own thread, because a thread never leaves the machines' network once it has
 /// entered.
@@ -79,5 +79,5 @@ pub fn assert_good(fleet: &Fleet, writer: Writer) {
 pub fn assert_up_changes_nothing(fleet: &Fleet) {
     let hosts: usize = fleet.groups.values().map(Vec::len).sum();
     let again = fleet.ok("up", &["--yes"]);
-    assert_eq!(again.matches("changed=0 ").count(), hosts, "{again}");
+    assert_eq!(unchanged_hosts(&again), hosts, "{again}");
 }

@@ -14,7 +14,7 @@ use crate::fleet::{Fleet, MachineSpec};
 use crate::machines::{Login, Network, tree};
 use crate::pods;
 use crate::support::drill::verdict;
-use crate::support::{prerequisites, shown, wait_for};
+use crate::support::{prerequisites, shown, unchanged_hosts, wait_for};
 
 const HOSTS: [MachineSpec; 5] = [
     ("server1", 11, Login::Root),
@@ -153,7 +153,7 @@ fn manual_a_real_k3s_lives_on_real_hosts() {
     fleet.ok("up", &["--yes"]);
     fleet.wait_ready(4);
     let second = fleet.ok("up", &["--yes"]);
-    assert_eq!(second.matches("changed=0 ").count(), 5, "{second}");
+    assert_eq!(unchanged_hosts(&second), 5, "{second}");
     assert!(kubectl(&fleet, "create configmap before --from-literal=a=b").is_some());
     serves_while_each_server_is_stopped(&fleet);
     is_drilled(&fleet);
@@ -225,7 +225,7 @@ fn goes_back_to_a_snapshot(fleet: &Fleet) {
     let found = kubectl(fleet, "get configmaps -o name").expect("an answer");
     assert!(found.contains("/before\n") && !found.contains("/after\n"), "{found}");
     let again = fleet.ok("up", &["--yes"]);
-    assert_eq!(again.matches("changed=0 ").count(), 5, "{again}");
+    assert_eq!(unchanged_hosts(&again), 5, "{again}");
 }
 
 /// Checks that the first server rejoins the existing cluster after losing all its data.

@@ -8,7 +8,7 @@ use crate::host_settings::agents_get_their_kernel_settings;
 use crate::machines::Login;
 use crate::secrets::Canaries;
 use crate::serving::AvailabilityProbe;
-use crate::support::{shown, wait_for};
+use crate::support::{shown, unchanged_hosts, wait_for};
 use crate::traffic::Traffic;
 use crate::trees::Tree;
 use crate::units::Unit;
@@ -25,11 +25,6 @@ const MORE: [MachineSpec; 3] =
     [("server4", 14, Login::Password), ("server5", 15, Login::Root), ("agent2", 22, Login::Free)];
 
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
-
-/// Returns the number of unchanged hosts in a recap.
-fn unchanged(recap: &str) -> usize {
-    recap.matches("changed=0 ").count()
-}
 
 /// Returns the files of each machine.
 fn trees(fleet: &Fleet) -> BTreeMap<String, Tree> {
@@ -81,7 +76,7 @@ fn comes_up(fleet: &Fleet) {
         let log = fleet.on(host, &format!("journalctl --sync; journalctl -q -t sshd {period}"));
         assert_eq!(log.matches("Accepted publickey").count(), 1, "{log}");
     }
-    assert_eq!(unchanged(&second), 5, "{second}");
+    assert_eq!(unchanged_hosts(&second), 5, "{second}");
     fleet.etcdctl("put greeting hello");
     for (host, unit) in [("server1", "k3sup"), ("agent1", "k3sup-agent")] {
         let tenths = fleet.exposure(host, unit);
@@ -127,7 +122,7 @@ fn changes_one_server_at_a_time(fleet: &mut Fleet) {
     let there = serving.end();
     traffic.end(2 * SERVERS.len());
     assert!(said.contains("tier=control"), "no diff: {said}");
-    assert_eq!(unchanged(&said), 2, "{said}");
+    assert_eq!(unchanged_hosts(&said), 2, "{said}");
     assert_eq!(others(fleet), untouched, "agent or balancer was touched");
     let after = services(fleet);
     for (old, new) in before.iter().zip(&after) {
@@ -151,7 +146,7 @@ fn survives_restarts(fleet: &mut Fleet) {
     fleet.reboot("agent1", false);
     fleet.wait_ready(4);
     let after = fleet.ok("up", &["--yes"]);
-    assert_eq!(unchanged(&after), 5, "{after}");
+    assert_eq!(unchanged_hosts(&after), 5, "{after}");
 }
 
 /// Adds two servers and an agent. Checks that they join, that HAProxy picks up the servers without
@@ -187,7 +182,7 @@ fn grows(fleet: &mut Fleet) {
     traffic.end(4);
     fleet.wait_ready(7);
     let again = fleet.ok("up", &["--yes"]);
-    assert_eq!(unchanged(&again), 8, "{again}");
+    assert_eq!(unchanged_hosts(&again), 8, "{again}");
 }
 
 /// Checks that no secret, including the cluster's private keys, is readable by other users.

@@ -2,6 +2,7 @@
 
 use crate::fleet::{Fleet, MachineSpec};
 use crate::machines::{Login, NET};
+use crate::support::unchanged_hosts;
 
 const HOSTS: [MachineSpec; 4] = [
     ("server1", 11, Login::Root),
@@ -41,5 +42,5 @@ fn joins_peers_and_the_balancer_use_the_second_network() {
         assert!(!output.contains(NET), "{host}: {output}");
     }
     let second_run = fleet.ok("up", &["--yes"]);
-    assert_eq!(second_run.matches("changed=0 ").count(), HOSTS.len(), "{second_run}");
+    assert_eq!(unchanged_hosts(&second_run), HOSTS.len(), "{second_run}");
 }

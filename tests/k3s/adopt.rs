@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Output;
 
 use crate::support::k3s::{fake, state, wait_for_kubelets};
-use crate::support::{Lab, shown};
+use crate::support::{Lab, shown, unchanged_hosts};
 
 /// A lab of running, empty hosts on which a test installs K3s as other tools would.
 pub(crate) struct ThirdPartyCluster {
@@ -160,7 +160,7 @@ impl ThirdPartyCluster {
         let (before, files) = (self.processes(), self.files());
         for _ in 0..2 {
             let output_text = self.up(&["--diff"]);
-            assert_eq!(output_text.matches("changed=0").count(), nodes, "{output_text}");
+            assert_eq!(unchanged_hosts(&output_text), nodes, "{output_text}");
         }
         assert_eq!(self.processes(), before, "something was restarted");
         assert_eq!(self.files(), files, "a file was changed");
@@ -174,7 +174,7 @@ impl ThirdPartyCluster {
         assert_eq!(listed.matches(" Ready ").count(), nodes + 1, "{listed}");
         assert_eq!(state(&self.lab)["founded"], 1);
         let second = self.up(&[]);
-        assert_eq!(second.matches("changed=0").count(), nodes + 1, "{second}");
+        assert_eq!(unchanged_hosts(&second), nodes + 1, "{second}");
     }
 
     #[track_caller]
@@ -193,7 +193,7 @@ impl ThirdPartyCluster {
         let listed = self.ok(&["nodes", "-i", &self.adopted]);
         assert_eq!(listed.matches(" Ready ").count(), nodes, "{listed}");
         let output_text = self.up(&[]);
-        assert_eq!(output_text.matches("changed=0").count(), nodes, "{output_text}");
+        assert_eq!(unchanged_hosts(&output_text), nodes, "{output_text}");
     }
 }
 
@@ -247,7 +247,7 @@ fn a_cluster_of_k3s_own_installer() {
         others.lab.host_dir("server2").join("etc/rancher/k3s/config.yaml.d/zz-k3sup-rs.yaml");
     assert!(std::fs::read_to_string(settings).unwrap().contains("disable:\n- traefik\n"));
     let second = others.up(&[]);
-    assert_eq!(second.matches("changed=0").count(), 5, "{second}");
+    assert_eq!(unchanged_hosts(&second), 5, "{second}");
     others.assert_replace_and_restore_work(5);
 }
 
@@ -419,7 +419,7 @@ fn reinstalled_servers_start_with_their_existing_data() {
     let status = lab.wait_for_status();
     assert_eq!(status["members"].as_array().unwrap().len(), 3, "{status}");
     let second = lab.up(&[]);
-    assert_eq!(second.matches("changed=0").count(), 3, "{second}");
+    assert_eq!(unchanged_hosts(&second), 3, "{second}");
 }
 
 #[test]
@@ -446,6 +446,6 @@ fn no_setting_is_dropped_silently_and_no_file_of_the_installation_is_removed() {
     let inventory = std::fs::read_to_string(&others.adopted).unwrap();
     assert!(inventory.contains("flag-of-the-future: tuned"), "{inventory}");
     let up = others.up(&[]);
-    assert!(up.contains("changed=0"), "{up}");
+    assert!(unchanged_hosts(&up) > 0, "{up}");
     assert!(agent_token.exists());
 }

@@ -3,7 +3,7 @@
 
 use crate::k3s::adopt::{NodeInstallation, ThirdPartyCluster};
 use crate::support::k3s::{self, cluster, state};
-use crate::support::{Lab, wait_for};
+use crate::support::{Lab, unchanged_hosts, wait_for};
 
 const PASSWD: &str = "var/lib/rancher/k3s/server/cred/passwd";
 
@@ -45,7 +45,7 @@ fn an_agent_token_is_added_changed_and_removed() {
     assert_eq!(cluster(&lab)["password"], server_token);
     assert_survives_a_reboot(&lab);
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), 4, "{again}");
+    assert_eq!(unchanged_hosts(&again), 4, "{again}");
 }
 
 #[test]

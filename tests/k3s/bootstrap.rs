@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::cluster::outages::lose_service;
 use crate::support::k3s::{beside, cluster, lab, lab_for_refusals, state, write_image_archive};
-use crate::support::{Lab, prerequisites, shown, wait_for};
+use crate::support::{Lab, prerequisites, shown, unchanged_hosts, wait_for};
 
 /// Adds the servers with these numbers to the inventory, before the existing ones.
 fn add_servers(lab: &Lab, numbers: &[usize]) {
@@ -88,7 +88,7 @@ fn three_servers_and_an_agent_come_up_and_a_second_run_changes_nothing() {
     assert_installed_files(&lab);
 
     let second = lab.up(&["-v"]);
-    assert_eq!(second.matches("changed=0").count(), 4, "{second}");
+    assert_eq!(unchanged_hosts(&second), 4, "{second}");
     let check = lab.run(["up", "-i", lab.inventory_path(), "--check"]);
     assert_eq!(check.status.code(), Some(0), "{}", shown(&check));
 }
@@ -138,7 +138,7 @@ fn a_reinstalled_server_and_agent_rejoin_under_their_names() {
     let nodes = lab.ok(["nodes", "-i", lab.inventory_path()]);
     assert_eq!(nodes.matches(" Ready ").count(), 4, "{nodes}");
     let second = lab.up(&[]);
-    assert_eq!(second.matches("changed=0").count(), 4, "{second}");
+    assert_eq!(unchanged_hosts(&second), 4, "{second}");
 }
 
 #[test]
@@ -285,7 +285,7 @@ fn a_single_server_on_sqlite_becomes_three_with_etcd() {
     let saved = saved.map(|entry| entry.path()).filter(|path| path.join("state.db").exists());
     assert_eq!(saved.filter(|path| path.to_string_lossy().contains("db-sqlite-")).count(), 1);
     let second = lab.up(&[]);
-    assert_eq!(second.matches("changed=0").count(), 3, "{second}");
+    assert_eq!(unchanged_hosts(&second), 3, "{second}");
 }
 
 #[test]
@@ -302,7 +302,7 @@ fn an_external_datastore_has_no_founder_and_no_members() {
     assert!(datastore.contains("postgres://k3s@db.example.com"), "{datastore}");
     assert!(!lab.host_dir("server1").join("etc/rancher/k3s/config.yaml.d/bootstrap.yaml").exists());
     let second = lab.up(&["--diff"]);
-    assert_eq!(second.matches("changed=0").count(), 3, "{second}");
+    assert_eq!(unchanged_hosts(&second), 3, "{second}");
 }
 
 /// Configures an air-gap image archive that is larger than any message to a host, and returns its
@@ -393,5 +393,5 @@ fn manual_a_real_k3s_comes_up() {
         (members.len() == 1 && members[0]["healthy"] == true).then_some(())
     });
     let second = lab.up(&[]);
-    assert!(second.contains("changed=0"), "{second}");
+    assert!(unchanged_hosts(&second) > 0, "{second}");
 }

@@ -2,7 +2,7 @@
 
 use crate::support::bucket::{MockS3, Quirks};
 use crate::support::k3s::{self, cluster};
-use crate::support::{Lab, shown};
+use crate::support::{Lab, shown, unchanged_hosts};
 
 const CONFIG: &str = "etc/rancher/k3s/config.yaml";
 const IDENTITY: &str = "etc/rancher/k3s/k3sup-identity.json";
@@ -41,7 +41,7 @@ fn a_new_cluster_has_an_agent_token_encrypted_secrets_and_its_own_folder() {
     assert!(!has_server_token(&lab));
     lab.operate_ok(&["token", "rotate"]);
     assert!(read(&lab, "agent1", TOKEN) != first && !has_server_token(&lab));
-    assert_eq!(lab.up(&[]).matches("changed=0").count(), 2);
+    assert_eq!(unchanged_hosts(&lab.up(&[])), 2);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::k3s::adopt::{NodeInstallation, ThirdPartyCluster};
 use crate::support::k3s::{self, beside, state};
-use crate::support::{Lab, shown};
+use crate::support::{Lab, shown, unchanged_hosts};
 
 const ENCRYPTED: &str = "    config: {secrets-encryption: true}\n";
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
@@ -80,7 +80,7 @@ fn enable_keeps_the_configuration_of_an_adopted_cluster() {
     }
     assert_one_key_everywhere(&others.lab);
     let up = others.up(&[]);
-    assert_eq!(up.matches("changed=0").count(), 3, "{up}");
+    assert_eq!(unchanged_hosts(&up), 3, "{up}");
 }
 
 #[test]

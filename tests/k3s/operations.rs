@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value as Json;
 
 use crate::support::k3s::{Release, fake, kubectl, kubectl_command, lab, lab_for_refusals, state};
-use crate::support::{Lab, shown, wait_for};
+use crate::support::{Lab, shown, unchanged_hosts, wait_for};
 
 /// Writes a fake K3s of this version and returns its path.
 fn release(lab: &Lab, version: &str) -> PathBuf {
@@ -37,7 +37,7 @@ fn versions(lab: &Lab, servers: usize, nodes: usize) -> Vec<String> {
 #[track_caller]
 fn assert_up_changes_nothing(lab: &Lab, hosts: usize) {
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), hosts, "{again}");
+    assert_eq!(unchanged_hosts(&again), hosts, "{again}");
 }
 
 #[test]

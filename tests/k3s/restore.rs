@@ -15,7 +15,7 @@ use k3sup_rs_node::node::wire::WireSecret;
 use crate::support::k3s::{lab, state};
 use crate::support::s3::S3;
 use crate::support::seed::{Random, max_kills};
-use crate::support::{Lab, shown, wait_for};
+use crate::support::{Lab, shown, unchanged_hosts, wait_for};
 
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
@@ -92,7 +92,7 @@ fn a_lost_quorum_is_recovered() {
     assert_eq!(state(&lab)["resets"], 1);
     assert_eq!(count_data_backups(&lab, "server2"), 1, "the old data is kept");
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), 4, "{again}");
+    assert_eq!(unchanged_hosts(&again), 4, "{again}");
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn a_running_cluster_is_restored_and_rolled_back() {
     assert_healthy(&lab, 4);
     assert_eq!(configmaps(&lab), "saved");
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), 4, "{again}");
+    assert_eq!(unchanged_hosts(&again), 4, "{again}");
 
     lab.ok(lab.args("restore", &["--rollback"]));
     assert_healthy(&lab, 4);

@@ -8,7 +8,7 @@ use crate::k3s::adopt::ThirdPartyCluster;
 use crate::k3s::lifecycle::install_as_k3s_ansible;
 use crate::support::k3s::{self, Release, kubectl, state};
 use crate::support::k3s_lifecycle::{SERVERS, edit};
-use crate::support::{Lab, shown};
+use crate::support::{Lab, shown, unchanged_hosts};
 
 fn server_dir(lab: &Lab, host: &str) -> PathBuf {
     lab.host_dir(host).join("var/lib/rancher/k3s/server")
@@ -212,7 +212,7 @@ fn restore_across(rotate: &[&str]) {
         assert!(token[0].ends_with(kept.rsplit(':').next().unwrap()), "{command:?}");
         others.operate(&["restart"]);
         let output = others.up(&[]);
-        assert_eq!(output.matches("changed=0").count(), 4, "{output}");
+        assert_eq!(unchanged_hosts(&output), 4, "{output}");
     }
 }
 

@@ -6,7 +6,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::Value;
 
 use crate::support::k3s::{self, state};
-use crate::support::{Lab, shown};
+use crate::support::{Lab, shown, unchanged_hosts};
 
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
@@ -44,7 +44,7 @@ fn secrets_are_encrypted_in_a_cluster_that_runs_and_get_new_keys() {
     assert_eq!(on["stage"], "reencrypt_finished");
     assert!(state(&lab)["keys_apart"].is_null(), "a server generated its own key");
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), SERVERS.len(), "{again}");
+    assert_eq!(unchanged_hosts(&again), SERVERS.len(), "{again}");
 
     let before = on["activekey"].clone();
     lab.ok(encrypt(&lab, "rotate-keys"));
@@ -92,7 +92,7 @@ fn the_kubelet_gets_its_settings() {
         assert!(text.contains("kind: KubeletConfiguration\n") && text.contains("maxPods: 250\n"));
     }
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), 2, "{again}");
+    assert_eq!(unchanged_hosts(&again), 2, "{again}");
 
     lab.replace_in_inventory("    kubelet_config: {maxPods: 250}\n", "");
     lab.up(&[]);
@@ -143,7 +143,7 @@ fn etcd_and_control_plane_roles_can_be_split() {
     assert_eq!(status["members"].as_array().unwrap().len(), 1, "{status}");
     assert_eq!(status["nodes"].as_array().unwrap().len(), 4, "{status}");
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), 4, "{again}");
+    assert_eq!(unchanged_hosts(&again), 4, "{again}");
 
     // API requests go to a server that runs the API.
     lab.operate_ok(&["restart"]);
@@ -181,7 +181,7 @@ fn the_keys_of_s3_are_in_a_secret_of_the_cluster() {
     assert!(config.contains("etcd-s3-config-secret: k3s-s3\n"), "{config}");
     assert!(!config.contains("secret-key") && !config.contains("bucket"), "{config}");
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), 1, "{again}");
+    assert_eq!(unchanged_hosts(&again), 1, "{again}");
 
     lab.replace_in_inventory("bucket: b", "bucket: other");
     lab.up(&[]);

@@ -10,7 +10,7 @@ use k3sup_rs_node::node::http::{Connector, basic};
 
 use crate::cluster::outages::lose_service;
 use crate::support::k3s::{self, state};
-use crate::support::{Lab, shown, wait_for};
+use crate::support::{Lab, shown, unchanged_hosts, wait_for};
 
 const HOSTS: [&str; 4] = ["server1", "server2", "server3", "agent1"];
 
@@ -74,7 +74,7 @@ fn assert_token_rotated(lab: &Lab, new: &str, old: &str) {
         assert_eq!(password.expose() == new, host != "agent1", "{host}");
     }
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), HOSTS.len(), "{again}");
+    assert_eq!(unchanged_hosts(&again), HOSTS.len(), "{again}");
 }
 
 /// Starts the command and kills it after `steps` changes.
@@ -190,7 +190,7 @@ fn impossible_token_rotations_are_refused_before_any_change() {
     assert!(!lab.bundle().join("token.next").exists());
     assert_eq!(token(&lab), old);
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), HOSTS.len(), "{again}");
+    assert_eq!(unchanged_hosts(&again), HOSTS.len(), "{again}");
 
     // Agents with a separate token keep it and continue to work.
     let agent = lab.host_dir("agent1").join("etc/rancher/k3s/token");
@@ -248,7 +248,7 @@ fn new_cas_reach_all_nodes_and_their_tokens_also_when_it_is_killed() {
     assert_eq!(ca.matches("BEGIN CERTIFICATE").count(), 4);
     assert!(!lab.host_dir("server1").join("var/lib/rancher/k3s/server/k3sup-next-ca").exists());
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), HOSTS.len(), "{again}");
+    assert_eq!(unchanged_hosts(&again), HOSTS.len(), "{again}");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use serde_json::Value as Json;
 
 use crate::support::drill::{verdict, whole};
 use crate::support::k3s::{self, Release, beside};
-use crate::support::{Lab, shown, wait_for};
+use crate::support::{Lab, shown, unchanged_hosts, wait_for};
 
 /// Returns a lab whose K3s has an API server.
 pub(crate) fn lab(servers: usize, agents: usize) -> Lab {
@@ -107,7 +107,7 @@ fn the_drill_writes_as_users_do_and_sees_a_lost_object() {
     assert_eq!(objects(&lab), None);
     whole(&lab);
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), 3, "{again}");
+    assert_eq!(unchanged_hosts(&again), 3, "{again}");
     let kept = lab.bundle().join("kubeconfig").display().to_string();
     let ready = lab.ok(["ready", "--kubeconfig", &kept, "--context", &lab.name, "--quiet"]);
     assert_eq!(ready, "");

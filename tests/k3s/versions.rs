@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest as _, Sha256};
 
 use crate::support::k3s::{Release, VERSION, fake, lab, state};
-use crate::support::{Lab, shown};
+use crate::support::{Lab, shown, unchanged_hosts};
 
 /// Writes a fake K3s of this version to `path`. With `broken`, it exits after starting etcd.
 fn release(path: &Path, version: &str, broken: bool) -> String {
@@ -41,7 +41,7 @@ fn a_new_node_gets_the_running_version_and_no_node_is_upgraded() {
                    k3s_artifact_url: https://127.0.0.1:9";
     lab.replace_in_inventory(&format!("k3s_binary: {running}"), nowhere);
     let again = lab.up(&[]);
-    assert_eq!(again.matches("changed=0").count(), 1, "{again}");
+    assert_eq!(unchanged_hosts(&again), 1, "{again}");
     let kept = lab.dir.path().join("cache/k3sup-rs/k3s/v1.33.5+k3s1/k3s");
     release(&kept, "v1.33.5+k3s1", false);
     lab.replace_in_inventory(
@@ -133,7 +133,7 @@ fn a_failed_upgrade_is_rolled_back_only_if_etcd_allows_it() {
     assert!(printed.contains("FAILED server1: Run the after hook"), "{printed}");
     assert!(printed.contains("it runs the previous one again"), "{printed}");
     assert_eq!(std::fs::read(program(&lab, "server1")).unwrap(), std::fs::read(&running).unwrap());
-    assert_eq!(lab.up(&[]).matches("changed=0").count(), 1);
+    assert_eq!(unchanged_hosts(&lab.up(&[])), 1);
 
     let newer = release(&path("newer-etcd"), "v1.33.11+k3s1", true);
     let printed = upgrade(&newer);

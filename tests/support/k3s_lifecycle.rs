@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::time::Instant;
 
-use super::{shown, wait_for};
+use super::{shown, unchanged_hosts, wait_for};
 
 pub const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
@@ -81,7 +81,7 @@ fn assert_healthy(hosts: &impl Hosts, server: &str, expected: &[&str]) {
     assert_eq!(names.collect::<Vec<_>>(), expected);
     hosts.assert_application_serves(server);
     let output = ok(hosts, &["up", "--yes"]);
-    assert_eq!(output.matches("changed=0 ").count(), 4, "{output}");
+    assert_eq!(unchanged_hosts(&output), 4, "{output}");
 }
 
 fn create(hosts: &impl Hosts, name: &str) {

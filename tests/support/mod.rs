@@ -331,6 +331,11 @@ fn inventory_text(name: &str, net: &str, servers: usize, agents: usize) -> Strin
     )
 }
 
+/// Returns how many hosts the recaps in `output` show as unchanged, in their short or their verbose form.
+pub fn unchanged_hosts(output: &str) -> usize {
+    output.matches(" : unchanged").count() + output.matches(" changed=0").count()
+}
+
 /// Returns whether a status has exactly `servers` members, all healthy voters and one the leader,
 /// and exactly `nodes` nodes, all ready.
 pub fn is_healthy(status: &Json, servers: usize, nodes: usize) -> bool {

@@ -41,7 +41,7 @@ ETCDCTL_USER, ETCDCTL_PASSWORD.";
 
 /// Run etcdctl-compatible commands against a cluster.
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, infer_subcommands = true)]
 pub struct Args {
     #[command(flatten)]
     connection: Connection,
@@ -206,6 +206,17 @@ mod tests {
             .copied()
             .filter(|format| !command.supports_format(*format))
             .collect()
+    }
+
+    #[test]
+    fn a_unique_prefix_names_a_command_as_in_etcdctl() {
+        let parses = |line: &str| {
+            Program::try_parse_from(["etcdctl"].into_iter().chain(line.split(' '))).is_ok()
+        };
+        assert_eq!(
+            ["compact 3", "mem l", "end heal", "end h"].map(parses),
+            [true, true, true, false]
+        );
     }
 
     #[test]

@@ -428,14 +428,7 @@ impl InventoryLoader {
     fn report_read_error(&mut self, path: &Path, error: &std::io::Error) {
         self.incomplete = true;
         let mark = SourcePosition::new(path.display().to_string(), 1, 1);
-        let diagnostic = mark.finding(format!("cannot be read: {error}"));
-        self.errors.push(match error.kind() {
-            std::io::ErrorKind::NotFound => diagnostic.hint(
-                "specify an inventory with -i; `-i inventories/lab.yaml` is built in and \
-                     needs no file",
-            ),
-            _ => diagnostic,
-        });
+        self.errors.push(mark.finding(format!("cannot be read: {error}")));
     }
 
     /// Returns the entries of a directory sorted by name, or none if it does not exist.

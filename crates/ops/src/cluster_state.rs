@@ -71,5 +71,9 @@ pub fn io_failure(path: &Path, error: &std::io::Error) -> Failure {
     if error.kind() == std::io::ErrorKind::NotFound {
         return failure;
     }
-    failure.hint("make this path readable and writable by your user only")
+    let failure = failure.hint("make this path readable and writable by your user only");
+    if etcetera::home_dir().is_ok_and(|home| path.starts_with(home)) {
+        return failure.hint("or set HOME to a directory that this user can write to");
+    }
+    failure
 }

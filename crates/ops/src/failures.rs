@@ -10,6 +10,7 @@ pub(crate) fn bad_input(message: impl Into<String>) -> Failure {
 /// Returns the failure for a control node without a home directory.
 pub(crate) fn no_home(error: impl std::fmt::Display) -> Failure {
     Failure::new(ExitCode::Error, format!("cannot determine the home directory: {error}"))
+        .hint("set HOME to a directory that this user can write to")
 }
 
 /// Returns `failure` with `prefix` and a colon before its message.

@@ -55,6 +55,9 @@ pub(crate) fn read_with(
     playbook_dir: Option<&Path>,
     level: ValidationLevel,
 ) -> Result<Inventory, Failure> {
+    if let Some(source) = sources.iter().find(|source| is_missing(source)) {
+        return Err(missing(source));
+    }
     let machine = ControlMachine::new(vault, playbook_dir.unwrap_or(Path::new(".")));
     let lookup_context: Option<Arc<dyn LookupContext>> = Some(Arc::new(machine));
     let playbook_dir = playbook_dir.map(Path::to_owned);
@@ -69,6 +72,16 @@ pub(crate) fn read_with(
         config: Arc::clone(config),
     };
     Inventory::read_with_arguments(request, extra_vars).map_err(|diagnostics| failure(&diagnostics))
+}
+
+fn missing(source: &str) -> Failure {
+    let failure = match source {
+        DEFAULT_INVENTORY => bad_input(format!("there is no {source} in this directory")),
+        _ => bad_input(format!("the inventory {source} does not exist")),
+    };
+    failure
+        .hint("create one with `k3sup-rs init`, or name yours with -i FILE")
+        .hint("`-i inventories/lab.yaml` is a built-in lab, which needs no file")
 }
 
 /// Combines all diagnostics into one failure, with one line for each.

@@ -94,12 +94,11 @@ pub async fn fetch(
     name: &str,
     server: Option<&str>,
 ) -> Result<Json, Failure> {
-    let mut reasons = Vec::new();
+    let (mut reasons, mut may_be_down) = (Vec::new(), false);
     for host in kubernetes::api_servers(inventory) {
-        let config = async {
-            read(&mut HostClient::connect(connector, host).await?, inventory.distribution, host)
-                .await
-        };
+        let client = HostClient::connect(connector, host).await;
+        may_be_down |= !client.as_ref().is_err_and(|error| error.cause.is_refused_login());
+        let config = async { read(&mut client?, inventory.distribution, host).await };
         match config.await {
             Ok(config) => {
                 let url = server.map_or_else(|| api_url(inventory, host), str::to_owned);
@@ -108,8 +107,8 @@ pub async fn fetch(
             Err(failure) => reasons.push(failure),
         }
     }
-    Err(failures::combined(ExitCode::Unreachable, "no server has a kubeconfig", &reasons)
-        .hint("bring the cluster up: `k3sup-rs up`"))
+    let failure = failures::combined(ExitCode::Unreachable, "no server has a kubeconfig", &reasons);
+    Err(if may_be_down { failure.hint("bring the cluster up: `k3sup-rs up`") } else { failure })
 }
 
 /// Turns the result of [`read`] into a kubeconfig for the context `name`, with the API at `url`.

@@ -20,6 +20,8 @@ pub struct UpOutcome {
     pub inventory: Inventory,
     /// The credentials stored on the control node; `None` in check mode.
     pub credentials: Option<ClientCredentials>,
+    /// Whether the control node had no such credentials before.
+    pub is_first: bool,
 }
 
 /// The credentials with which clients on the control node reach a cluster.
@@ -34,6 +36,8 @@ pub enum ClientCredentials {
 /// Brings the cluster up and stores the credentials for its clients.
 pub async fn up(context: &Context) -> Result<UpOutcome, Failure> {
     let inventory = context.inventory()?;
+    let file = if crate::kubernetes::is_enabled(&inventory) { "kubeconfig" } else { "etcdctl.env" };
+    let is_first = !cluster_state::directory(&inventory.cluster_name)?.join(file).exists();
     Box::pin(s3_checks::before_up(context, &inventory)).await?;
     let run = PlaybookRun::new(PLAYBOOK, Purpose::Up).on(inventory.clone()).keeping_sessions();
     let outcome = match run.run(context).await {
@@ -61,7 +65,7 @@ pub async fn up(context: &Context) -> Result<UpOutcome, Failure> {
                 .await?,
         )
     };
-    Ok(UpOutcome { inventory: outcome.inventory, credentials })
+    Ok(UpOutcome { inventory: outcome.inventory, credentials, is_first })
 }
 
 async fn store_after_failure(context: &Context, inventory: Inventory) -> Result<(), Failure> {

@@ -52,15 +52,20 @@ impl Config {
         if errors.is_empty() { Ok(warnings) } else { Err(Vec::from_iter(errors)) }
     }
 
-    /// Returns warnings about files and environment variables that were not read.
-    fn source_warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::from_iter(self.untrusted_file.as_ref().map(|file| {
+    /// Returns the warning for a file in the current directory that was passed over.
+    pub fn untrusted_file_warning(&self) -> Option<String> {
+        self.untrusted_file.as_ref().map(|file| {
             format!(
                 "{} is not read, because all users can write to the current directory; to read \
                  it anyway, name it in ANSIBLE_CONFIG",
                 file.display()
             )
-        }));
+        })
+    }
+
+    /// Returns warnings about files and environment variables that were not read.
+    fn source_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::from_iter(self.untrusted_file_warning());
         if let Some(named) = self.environment.get("ANSIBLE_CONFIG")
             && !std::path::Path::new(&self.expand(named)).exists()
         {

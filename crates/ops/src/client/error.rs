@@ -40,6 +40,11 @@ pub(crate) enum ErrorCause {
 }
 
 impl ErrorCause {
+    /// Returns whether the host answers, but no session can be opened on it.
+    pub(crate) fn is_refused_login(&self) -> bool {
+        matches!(self, Self::Connection(error) if !matches!(error, RemoteError::Unreachable { .. }))
+    }
+
     fn exit_code(&self) -> ExitCode {
         match self {
             Self::Instruction(error) if error.kind == HostErrorKind::Locked => ExitCode::Locked,

@@ -126,7 +126,9 @@ fn with_states(errors: &[ClientError], states: &[(&str, ServerState)], flags: &s
         ));
     }
     let is_stopped = any_state(|state| *state == ServerState::Stopped);
-    if !is_starting || is_stopped {
+    // A refused login says nothing about the cluster.
+    let is_known = !errors.iter().all(|error| error.cause.is_refused_login());
+    if is_stopped || (is_known && !is_starting) {
         failure = failure.hint(format!("start the cluster: k3sup-rs up {flags}"));
     }
     if is_stopped {
@@ -141,6 +143,13 @@ mod tests {
     use k3sup_rs_ssh::RemoteError;
 
     use super::*;
+
+    #[test]
+    fn up_is_not_suggested_after_a_refused_login() {
+        let refusal = RemoteError::Authentication { message: "refused".to_owned(), hint: None };
+        let error = ClientError { host: "s1".to_owned(), cause: ErrorCause::Connection(refusal) };
+        assert!(with_states(&[error], &[], "-i inv").hints.is_empty());
+    }
 
     #[test]
     fn up_is_suggested_only_if_something_must_be_started() {
