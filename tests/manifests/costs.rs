@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::helm::write_chart;
-use super::{get, object, up, up_with};
+use super::{config_map, create, get, object, up, up_with};
 use crate::support::Lab;
 use crate::support::kubernetes::kubectl;
 
@@ -53,4 +53,28 @@ pub(super) fn a_new_chart_is_rendered_for_the_plan_and_for_its_installation(lab:
     run(&["first"]);
     assert_eq!(requests(lab, "GET", "podtemplates", || run(&["first", "a", "b", "c"])), 2 * 3);
     get(lab, "-n counted configmap a b c");
+}
+
+pub(super) fn pods_are_not_listed_for_each_namespace_but_keep_what_they_use(lab: &Lab) {
+    const COUNT: u64 = 30;
+    let in_namespace = |mut object: serde_json::Value, number| {
+        object["metadata"]["namespace"] = format!("spread{number}").into();
+        object
+    };
+    for number in 0..COUNT {
+        create(lab, &object("v1", "Namespace", &format!("spread{number}"), json!({})));
+    }
+    let maps: Vec<_> =
+        (0..COUNT).map(|number| in_namespace(config_map("spread"), number)).collect();
+    up_with(lab, &maps, &[], 0);
+    let container = json!({ "name": "app", "image": "example.org/app:1", "envFrom": [{ "configMapRef": { "name": "spread" } }] });
+    let pod = object("v1", "Pod", "reader", json!({ "spec": { "containers": [container] } }));
+    kubectl(lab, "-n spread17 wait --for=create serviceaccount/default");
+    create(lab, &in_namespace(pod, 17));
+    let lists = requests(lab, "LIST", "pods", || up(lab, "manifests: []", &[], 0));
+    assert!((1..COUNT).contains(&lists), "{lists}");
+    let left = get(lab, "configmaps -A --field-selector metadata.name=spread");
+    let namespaces: Vec<_> =
+        left["items"].as_array().unwrap().iter().map(|map| &map["metadata"]["namespace"]).collect();
+    assert_eq!(namespaces, ["spread17"]);
 }

@@ -115,6 +115,7 @@ fn charts_behave_as_with_helm() {
         helm::the_same_steps_leave_the_same_objects(fresh(), "helm"),
         costs::a_new_chart_is_rendered_for_the_plan_and_for_its_installation(fresh()),
         costs::services_are_not_listed_for_each_workload(fresh()),
+        costs::pods_are_not_listed_for_each_namespace_but_keep_what_they_use(fresh()),
         helm::a_chart_may_contain_its_namespace(fresh()),
         helm::ignored_files_and_other_braces_change_nothing(fresh()),
         helm::an_upgrade_names_what_its_entry_does_not_show(fresh()),

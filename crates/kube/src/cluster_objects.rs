@@ -11,6 +11,8 @@ use serde_json::Value as Json;
 use tokio::sync::{Mutex, OnceCell};
 
 use crate::Client;
+use crate::discovery::{cluster_path, collection_path};
+use crate::json::text;
 use crate::objects::{
     ApiService, Claim, Controller, DisruptionBudget, Event, NetworkPolicy, Node, PersistentVolume,
     Pod, Service, StorageClass, Webhook, WebhookConfiguration,
@@ -21,6 +23,16 @@ pub(crate) const NODES: &str = "/api/v1/nodes";
 pub(crate) const PODS: &str = "/api/v1/pods";
 pub(crate) const SERVICES: &str = "/api/v1/services";
 
+/// The number of namespaces after which a kind is listed in all at once.
+const NAMESPACES_LISTED_SINGLY: usize = 3;
+
+/// The whole objects of one kind.
+#[derive(Default)]
+struct Collections {
+    by_namespace: BTreeMap<String, Arc<[Json]>>,
+    is_complete: bool,
+}
+
 /// Defines [`ClusterObjects`], given each kind's method and type, its name in messages, and how it is listed.
 macro_rules! kinds {
     ($($kind:ident: $object:ty, $what:literal, $list:ident($($path:expr)?);)*) => {
@@ -29,7 +41,7 @@ macro_rules! kinds {
         pub(crate) struct ClusterObjects<'a> {
             /// For the objects that are read singly.
             pub(crate) client: &'a Client,
-            collections: Mutex<BTreeMap<String, Arc<[Json]>>>,
+            collections: Mutex<BTreeMap<&'static str, Collections>>,
             $($kind: OnceCell<Observed<Vec<$object>>>,)*
         }
 
@@ -62,15 +74,32 @@ kinds! {
 }
 
 impl ClusterObjects<'_> {
-    /// Returns the whole objects at `path`, of which there are none if their API is switched off.
-    pub(crate) async fn collection(&self, path: &str) -> Result<Arc<[Json]>, ApiError> {
-        let mut collections = self.collections.lock().await;
-        if let Some(objects) = collections.get(path) {
-            return Ok(Arc::clone(objects));
+    /// Returns the whole objects of `kind` in `namespace`, which is empty for a kind without namespaces. There are
+    /// none if their API is switched off.
+    pub(crate) async fn collection(
+        &self,
+        api: &str,
+        kind: &'static str,
+        namespace: &str,
+    ) -> Result<Arc<[Json]>, ApiError> {
+        let mut kinds = self.collections.lock().await;
+        let Collections { by_namespace, is_complete } = kinds.entry(kind).or_default();
+        let is_wide = !namespace.is_empty() && by_namespace.len() >= NAMESPACES_LISTED_SINGLY;
+        if !(by_namespace.contains_key(namespace) || (is_wide && *is_complete)) {
+            let path = if is_wide || namespace.is_empty() {
+                cluster_path(api, kind)
+            } else {
+                collection_path(api, kind, namespace)
+            };
+            let objects: Vec<Json> = self.client.list_if_served(&path).await?;
+            if is_wide {
+                by_namespace.extend(group_by_namespace(objects));
+            } else {
+                by_namespace.insert(namespace.to_owned(), objects.into());
+            }
+            *is_complete |= is_wide;
         }
-        let objects: Arc<[Json]> = self.client.list_if_served(path).await?.into();
-        collections.insert(path.to_owned(), Arc::clone(&objects));
-        Ok(objects)
+        Ok(by_namespace.get(namespace).cloned().unwrap_or_default())
     }
 
     pub(crate) async fn node_states(&self) -> Result<Vec<NodeState>, ReadError> {
@@ -85,6 +114,14 @@ impl ClusterObjects<'_> {
         }
         Ok(deleted_claims::find(claims, self.pods().await?))
     }
+}
+
+fn group_by_namespace(objects: Vec<Json>) -> BTreeMap<String, Arc<[Json]>> {
+    let mut groups = BTreeMap::<String, Vec<Json>>::new();
+    for object in objects {
+        groups.entry(text(&object, "/metadata/namespace").to_owned()).or_default().push(object);
+    }
+    groups.into_iter().map(|(namespace, objects)| (namespace, objects.into())).collect()
 }
 
 /// Any API but the core group may be switched off.

@@ -86,9 +86,17 @@ struct ResourceList {
 
 /// Returns the path of the objects of a built-in `kind` in `namespace`.
 pub(crate) fn collection_path(api_version: &str, kind: &str, namespace: &str) -> String {
-    let (version, collection) = (version_path(api_version), escape(&kind.to_lowercase()));
-    let plural = if collection.ends_with('s') { "es" } else { "s" };
-    format!("{version}/namespaces/{}/{collection}{plural}", escape(namespace))
+    format!("{}/namespaces/{}/{}", version_path(api_version), escape(namespace), plural(kind))
+}
+
+/// Returns the path of the objects of such a kind in the whole cluster.
+pub(crate) fn cluster_path(api_version: &str, kind: &str) -> String {
+    format!("{}/{}", version_path(api_version), plural(kind))
+}
+
+fn plural(kind: &str) -> String {
+    let name = escape(&kind.to_lowercase());
+    format!("{name}{}", if name.ends_with('s') { "es" } else { "s" })
 }
 
 /// Returns the path of one object of such a kind.

@@ -119,7 +119,9 @@ async fn list_kind(
     objects.retain(|PartialObject { metadata, .. }| {
         !metadata.owner_references.is_empty() || metadata.annotations.contains_key(HELM_RELEASE)
     });
-    objects.iter_mut().for_each(|object| kind.clone_into(&mut object.kind));
+    for object in &mut objects {
+        kind.clone_into(&mut object.kind);
+    }
     Ok(objects)
 }
 

@@ -47,7 +47,7 @@ pub(super) async fn missing_class(
     if class.is_empty() || changes.installs_charts || changes.desired.iter().any(may_add_it) {
         return Ok(None);
     }
-    let classes = changes.objects.collection("/apis/networking.k8s.io/v1/ingressclasses").await?;
+    let classes = changes.objects.collection("networking.k8s.io/v1", "IngressClass", "").await?;
     let names: Vec<&str> = classes.iter().map(|it| text(it, "/metadata/name")).collect();
     Ok((!names.is_empty() && !names.contains(&class)).then(|| Consequence {
         effect: format!("the cluster has no IngressClass {class}, so no controller serves it"),

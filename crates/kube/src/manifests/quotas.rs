@@ -6,7 +6,6 @@ use serde_json::Value as Json;
 
 use super::consequences::{Changes, Consequence, Edit};
 use super::references::{WORKLOADS, containers, pod_spec};
-use crate::discovery::collection_path;
 
 /// The entries of a quota that every container must set, each with its field there (Kubernetes' documentation,
 /// "Resource Quotas").
@@ -27,11 +26,7 @@ pub(super) async fn rejected_workload(
     let namespace = edit.desired.name.effective_namespace();
     let mut names = changes.desired.iter().map(|it| &it.name);
     if names.any(|it| it.kind == "LimitRange" && it.effective_namespace() == namespace)
-        || !changes
-            .objects
-            .collection(&collection_path("v1", "LimitRange", namespace))
-            .await?
-            .is_empty()
+        || !changes.objects.collection("v1", "LimitRange", namespace).await?.is_empty()
     {
         return Ok(None);
     }

@@ -7,7 +7,7 @@ use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::{Desired, items, text, uid};
-use crate::discovery::{ObjectName, collection_path, pods_path};
+use crate::discovery::ObjectName;
 use crate::{Client, ClusterObjects};
 
 /// Kinds, each with its API.
@@ -43,7 +43,7 @@ pub(super) async fn next_objects(
     let is_whole = |object: &Json| pod_spec(object).is_some() || backends(object).next().is_some();
     let mut objects = Vec::new();
     for (kind, api) in kinds {
-        let all = cluster.collection(&collection_path(api, kind, namespace)).await?;
+        let all = cluster.collection(api, kind, namespace).await?;
         for live in all.iter().filter(|live| !leaving.contains(&uid(live))) {
             let name = text(live, "/metadata/name");
             let manifest = desired.iter().find(|it| {
@@ -106,7 +106,7 @@ impl<'a> Users<'a> {
         if fields_for(&object.kind).is_empty() || !object.group().is_empty() {
             return Ok(None);
         }
-        let pods = self.cluster.collection(&pods_path(&object.namespace)).await?;
+        let pods = self.cluster.collection("v1", "Pod", &object.namespace).await?;
         let pod = pods.iter().find(|pod| {
             pod.get("spec").is_some_and(|spec| refers_to(spec, object))
                 && !self.leaving.contains(&uid(pod))

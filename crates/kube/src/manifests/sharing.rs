@@ -8,7 +8,6 @@ use super::consequences::{Changes, Consequence, Edit};
 use super::references::WORKLOADS;
 use super::successors::{POD_LABELS, selects};
 use super::text;
-use crate::discovery::collection_path;
 
 /// Returns the warning for a workload whose new labels match the Service of another workload. That may be a canary,
 /// or a worker whose manifest was copied together with its labels.
@@ -20,7 +19,7 @@ pub(super) async fn joined_service(
         return Ok(None);
     }
     let namespace = edit.desired.name.effective_namespace();
-    let live = changes.objects.collection(&collection_path("v1", "Service", namespace)).await?;
+    let live = changes.objects.collection("v1", "Service", namespace).await?;
     let joined =
         live.iter().filter(|it| text(it, "/spec/clusterIP") != "None" && !selects(it, edit.live));
     let next = joined.map(|service| {

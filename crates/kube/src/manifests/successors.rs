@@ -43,8 +43,8 @@ pub(super) async fn wait(
     let cluster = ClusterObjects::new(client);
     for old in leaving {
         let name = ObjectName::of(old);
-        let path = format!("/api/v1/namespaces/{}/services", text(old, "/metadata/namespace"));
-        let services = retry(|| cluster.collection(&path)).await?;
+        let namespace = text(old, "/metadata/namespace");
+        let services = retry(|| cluster.collection("v1", "Service", namespace)).await?;
         let services: Vec<_> = services.iter().filter(|service| selects(service, old)).collect();
         let successors = desired.iter().filter(|new| {
             if new.name.effective_namespace() == name.effective_namespace() {

@@ -32,7 +32,7 @@ use super::pruning::{StaleObject, postpone_deletions};
 use super::{Desired, FIELD_MANAGER, successors};
 use crate::client::retry;
 use crate::discovery::ObjectName;
-use crate::{Client, escape, rollouts};
+use crate::{Client, ClusterObjects, escape, rollouts};
 
 pub(super) const LEDGER: &str = "k3sup-rs-charts";
 
@@ -159,7 +159,7 @@ impl<'a> Releases<'a> {
         warnings.extend(check_state(release, &history)?);
         let state = history.state(release);
         // The entry comes first, so that a killed run loses no release.
-        self.record(&name, state, None).await?;
+        self.store(self.with_entry(self.ledger.clone(), &name, state, None)).await?;
         match state {
             State::Current => return Ok(()),
             State::Interrupted => history.discard_last(self.client, &name).await?,
@@ -191,14 +191,18 @@ impl<'a> Releases<'a> {
     /// Records the releases whose workloads are ready for the first time since their last change.
     pub(super) async fn record_ready(&mut self) -> Result<(), ApiError> {
         helm::check_run(self.set)?;
-        for release in self.managed.clone() {
-            let name = name_of(release);
-            if !self.was_ready(release) && readiness::unready(self.client, &name).await?.is_empty()
-            {
-                self.record(&name, State::Current, Some(digest(release))).await?;
+        let ledger = retry(|| async {
+            let (objects, mut ledger) = (ClusterObjects::new(self.client), self.ledger.clone());
+            for release in self.managed.iter().filter(|release| !self.was_ready(release)) {
+                let name = name_of(release);
+                if readiness::unready(&objects, &name).await?.is_empty() {
+                    ledger = self.with_entry(ledger, &name, State::Current, Some(digest(release)));
+                }
             }
-        }
-        Ok(())
+            Ok(ledger)
+        })
+        .await?;
+        self.store(ledger).await
     }
 
     /// Postpones all deletions while a release is not ready, because it may be their replacement.
@@ -244,13 +248,14 @@ impl<'a> Releases<'a> {
         entries.any(|entry| entry.digest == digest || entry.digest == release.former_digest)
     }
 
-    async fn record(
-        &mut self,
+    fn with_entry(
+        &self,
+        mut ledger: Ledger,
         name: &ObjectName,
         state: State,
         digest: Option<String>,
-    ) -> Result<(), ApiError> {
-        let (mut ledger, created) = (self.ledger.clone(), state == State::Absent);
+    ) -> Ledger {
+        let created = state == State::Absent;
         ledger.empty_sources =
             ledger.next_empty_sources(&self.set.empty_sources, ledger.entries.is_empty());
         if let Some(entry) = ledger.entry_mut(name) {
@@ -261,7 +266,7 @@ impl<'a> Releases<'a> {
             entry.digest = digest;
             ledger.entries.push(entry);
         }
-        self.store(ledger).await
+        ledger
     }
 
     /// Returns the ledger after the `stale` releases have been dealt with.

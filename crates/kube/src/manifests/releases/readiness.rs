@@ -27,7 +27,8 @@ pub(super) async fn wait(
     let nodes: Json = retry(|| client.get("/api/v1/nodes?limit=1")).await?;
     let mut pods = Watch::start(client, PODS).await;
     while !items(&nodes, "/items").is_empty() && started_at.elapsed() < timeout {
-        let workloads = unready(client, release).await?;
+        let workloads =
+            retry(|| async { unready(&ClusterObjects::new(client), release).await }).await?;
         if workloads.is_empty() {
             break;
         }
@@ -41,16 +42,12 @@ pub(super) async fn wait(
 
 /// Returns the workloads of `release` that are not rolled out.
 pub(super) async fn unready(
-    client: &Client,
+    objects: &ClusterObjects<'_>,
     release: &ObjectName,
 ) -> Result<Vec<ObjectRef>, ApiError> {
-    retry(|| async {
-        let objects = ClusterObjects::new(client);
-        let unready = objects.controllers().await?.iter().filter(|(_, controller)| {
-            controller.metadata.is_in_release(&release.namespace, &release.name)
-                && !controller.is_rolled_out()
-        });
-        Ok(unready.map(|(kind, controller)| controller.metadata.identity(kind)).collect())
-    })
-    .await
+    let unready = objects.controllers().await?.iter().filter(|(_, controller)| {
+        controller.metadata.is_in_release(&release.namespace, &release.name)
+            && !controller.is_rolled_out()
+    });
+    Ok(unready.map(|(kind, controller)| controller.metadata.identity(kind)).collect())
 }

@@ -19,7 +19,9 @@ impl ItemRunner<'_, '_> {
         outcome: &mut ItemOutcome,
     ) -> Result<(), RemoteError> {
         let results = self.fetch(&[&planned.plan]).await?;
-        results.into_iter().for_each(|result| record(outcome, result));
+        for result in results {
+            record(outcome, result);
+        }
         Ok(())
     }
 
