@@ -77,8 +77,9 @@ download() {
 # Downloads this machine's tarball, verifies it and unpacks it into $tree.
 fetch_release() {
   machine=$(uname -m)
+  [ "$machine" != arm64 ] || machine=aarch64
   download SHA256SUMS
-  entry=$(grep -E "^[0-9a-f]{64}  k3sup-rs-[0-9A-Za-z.+-]+-$machine-linux\.tar\.gz\$" "$work/SHA256SUMS") ||
+  entry=$(grep -E "^[0-9a-f]{64}  k3sup-rs-[0-9A-Za-z.+-]+-$machine-$system\.tar\.gz\$" "$work/SHA256SUMS") ||
     fail "${release%/}/SHA256SUMS lists no tarball for $machine" \
       "check the location (--from); if the release has none, build from source with cargo install"
   tarball=${entry##* }
@@ -87,7 +88,7 @@ fetch_release() {
 
   echo "Downloading $tarball"
   download "$tarball"
-  actual=$(sha256sum <"$work/$tarball")
+  actual=$($sha256 <"$work/$tarball")
   [ "${actual%% *}" = "${entry%% *}" ] ||
     fail "the checksum of $tarball is ${actual%% *}, but SHA256SUMS lists ${entry%% *}" \
       "nothing was installed; try again, and do not use this location if the error persists"
@@ -136,10 +137,13 @@ clean_up() {
 }
 
 parse_arguments "$@"
-[ "$(uname -s)" = Linux ] || fail "releases are built for Linux, and this is $(uname -s)" \
-  "use a Linux virtual machine, or build from source with cargo install"
-for tool in sha256sum tar gzip find; do
-  has $tool || fail "$tool is not installed" "install it with your package manager"
+case $(uname -s) in
+  Linux) system=linux sha256=sha256sum ;;
+  Darwin) system=macos sha256='shasum -a 256' ;;
+  *) fail "releases are built for Linux and macOS, and this is $(uname -s)" "use a Linux virtual machine, or WSL 2" ;;
+esac
+for tool in "${sha256%% *}" tar gzip find; do
+  has "$tool" || fail "$tool is not installed" "install it with your package manager"
 done
 work=$(mktemp -d) || fail "cannot create a temporary directory" "set TMPDIR to a writable directory"
 trap clean_up EXIT

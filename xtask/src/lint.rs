@@ -12,7 +12,8 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
     let workflows = sh.read_dir(".github/workflows")?;
     // An empty `-pyflakes` keeps the result independent of what else is installed.
     cmd!(sh, "{bin}/actionlint -shellcheck={bin}/shellcheck -pyflakes= {workflows...}").run()?;
-    cmd!(sh, "{bin}/shellcheck install.sh .ci/run docs/images/record.sh").run()?;
+    cmd!(sh, "{bin}/shellcheck install.sh .ci/run .github/package-macos.sh docs/images/record.sh")
+        .run()?;
     cmd!(sh, "{bin}/ruff check --no-cache --config .config/ruff.toml").run()?;
     Ok(cmd!(sh, "{bin}/ruff format --check --no-cache --config .config/ruff.toml").run()?)
 }

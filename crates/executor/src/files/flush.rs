@@ -31,7 +31,7 @@ impl Flush {
         let device = file.metadata()?.dev();
         if let Entry::Vacant(entry) = self.file_systems.entry(device) {
             let kind = i128::from(rustix::fs::fstatfs(&file)?.f_type);
-            if !SYNCED_AS_A_WHOLE.map(i128::from).contains(&kind) {
+            if !(cfg!(target_os = "linux") && SYNCED_AS_A_WHOLE.map(i128::from).contains(&kind)) {
                 return sync(&file);
             }
             entry.insert(file);
@@ -46,6 +46,7 @@ impl Flush {
 
     /// Returns once all are on the disk.
     pub fn finish(self) -> io::Result<()> {
+        #[cfg(target_os = "linux")]
         self.file_systems.values().try_for_each(rustix::fs::syncfs)?;
         self.files.iter().try_for_each(sync)
     }

@@ -129,6 +129,25 @@ fn installs_the_whole_tarball_under_the_home_directory() {
 }
 
 #[test]
+fn a_mac_gets_its_own_program_and_those_of_all_hosts() {
+    let fixture = Fixture::new();
+    let (sh, script) =
+        (&fixture.sh, concat!(env!("CARGO_MANIFEST_DIR"), "/../.github/package-macos.sh"));
+    fixture.write_program("program", "echo macos");
+    cmd!(sh, "sh {script} release aarch64 program").quiet().run().unwrap();
+    fixture.set_platform("Darwin", "arm64");
+    sh.remove_path("tools/sha256sum").unwrap();
+    symlink(cmd!(sh, "which shasum").read().unwrap(), fixture.path("tools/shasum")).unwrap();
+    fixture.install().unwrap();
+    let prefix = fixture.path("home/.local");
+    assert_eq!(cmd!(sh, "{prefix}/bin/etcdctl").read().unwrap(), "macos");
+    let host_program =
+        |arch| sh.read_file(prefix.join(format!("share/k3sup-rs/k3sup-rs-{arch}"))).unwrap();
+    assert!(host_program("aarch64").contains("echo 1.0.0 aarch64"));
+    assert_eq!(host_program("x86_64"), "1.0.0");
+}
+
+#[test]
 fn picks_the_tarball_of_the_machine() {
     let fixture = Fixture::new();
     fixture.set_platform("Linux", "aarch64");
@@ -205,8 +224,8 @@ fn refuses_an_unsupported_machine() {
     let fixture = Fixture::new();
     fixture.set_platform("Linux", "riscv64");
     fixture.assert_refused("lists no tarball for riscv64");
-    fixture.set_platform("Darwin", "x86_64");
-    fixture.assert_refused("built for Linux, and this is Darwin");
+    fixture.set_platform("FreeBSD", "x86_64");
+    fixture.assert_refused("built for Linux and macOS, and this is FreeBSD");
 }
 
 #[test]
