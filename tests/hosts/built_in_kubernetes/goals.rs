@@ -57,6 +57,7 @@ pub fn run_deployment_scenarios(cluster: &mut Cluster) {
     crate::scenarios![
         healthy_deployments_raise_no_alarm(cluster),
         a_wrong_probe_fails_every_run_until_it_is_accepted(cluster),
+        an_invalid_image_is_not_awaited_and_a_crash_shows_its_log(cluster),
         a_corrected_image_replaces_the_pod_of_a_stateful_set(cluster),
         a_failure_ends_with_its_exemption_or_its_manifest(cluster),
         a_removed_field_that_no_dry_run_shows_starts_a_rollout(cluster),
@@ -259,6 +260,20 @@ fn healthy_deployments_raise_no_alarm(cluster: &mut Cluster) {
             ""
         );
     }
+}
+
+fn an_invalid_image_is_not_awaited_and_a_crash_shows_its_log(cluster: &mut Cluster) {
+    let with = |field: &str, value: Json| {
+        [
+            workload("Deployment", "broken", |it| container(it)[field] = value),
+            service("broken", 8080),
+        ]
+    };
+    let invalid = with("image", json!("test/App:1"));
+    assert_has(&up(cluster, &invalid, &["-e", "manifests_timeout=3600"], 2), "InvalidImageName");
+    let crashing = with("command", json!(["sh", "-c", "echo no database; exit 1"]));
+    assert_has(&up(cluster, &crashing, &IMPATIENT, 2), "\n  | no database\n");
+    cluster.kubectl("delete deployment,service broken");
 }
 
 fn a_wrong_probe_fails_every_run_until_it_is_accepted(cluster: &mut Cluster) {

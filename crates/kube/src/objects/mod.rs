@@ -477,6 +477,25 @@ impl Pod {
         self.containers().find_map(ContainerStatus::failure)
     }
 
+    /// Returns the path of the last `lines` that a container has printed before its crash.
+    pub(crate) fn crash_log_path(&self, lines: usize) -> Option<String> {
+        let has_crashed = |status: &&ContainerStatus| {
+            status.failure().is_some()
+                && status
+                    .state
+                    .terminated
+                    .as_ref()
+                    .or(status.last_state.terminated.as_ref())
+                    .is_some()
+        };
+        let name = crate::escape(&self.containers().find(has_crashed)?.name);
+        Some(format!(
+            "{}/log?container={name}&tailLines={lines}&limitBytes={}",
+            self.path(),
+            lines * 1024
+        ))
+    }
+
     /// Returns the name of the container of [`Self::failure`], if the pod has others too.
     pub(crate) fn failed_container(&self) -> Option<&str> {
         self.containers().nth(1)?;

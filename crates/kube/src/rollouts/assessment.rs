@@ -9,7 +9,7 @@ use k3sup_rs_protocol::health::{NodeState, Rollout, RolloutState, WorkloadCause}
 
 use crate::ClusterObjects;
 use crate::objects::{
-    Controller, Event, Job, Metadata, NetworkPolicy, Pod, Service, TargetPort, age,
+    Controller, Event, Job, Metadata, NetworkPolicy, Pod, PodSpec, Service, TargetPort, age,
 };
 use crate::workloads::{name_of, problems};
 
@@ -21,6 +21,9 @@ const LIVENESS_TIME: Duration = Duration::from_secs(25);
 
 /// The time in which the nodes of a new cluster lose the taints with which they register.
 const SCHEDULING_TIME: Duration = Duration::from_secs(30);
+
+/// The number of lines of a crashed container's log that a failure shows.
+const LOG_LINES: usize = 5;
 
 type Problem = (WorkloadCause, String);
 
@@ -194,6 +197,7 @@ impl<'a> Situation<'a> {
         rollout.progress = ready().count();
         rollout.ready_for = ready().map(|pod| pod.readiness_age()).min();
         rollout.has_crashed = pods.iter().any(|pod| problems::has_crashed(pod));
+        rollout.crash_log = pods.iter().find_map(|pod| pod.crash_log_path(LOG_LINES));
         rollout.object = object.to_string();
         rollout
     }
@@ -238,6 +242,11 @@ impl<'a> Situation<'a> {
             text.extend((seconds > 0 && problem.is_none()).then(|| {
                 format!("; each new pod must first be ready for {seconds} s (`minReadySeconds`)")
             }));
+        }
+        if let RolloutState::Pending(text) = &mut state
+            && pods.iter().any(|pod| has_invalid_image(pod, controller))
+        {
+            state = RolloutState::Failed(std::mem::take(text));
         }
         let mut rollout = self.rollout(&object, &pods, state);
         rollout.is_unobserved = !controller.is_observed();
@@ -331,6 +340,16 @@ impl<'a> Situation<'a> {
         rollout.has_crashed &= job.holds("Complete").is_none();
         rollout
     }
+}
+
+/// Returns whether `pod` can never start, and its successors would have the same images.
+fn has_invalid_image(pod: &Pod, controller: &Controller) -> bool {
+    let images = |spec: &PodSpec| {
+        let containers = spec.containers.iter().chain(&spec.init_containers);
+        containers.map(|container| container.image.clone()).collect::<Vec<_>>()
+    };
+    pod.failure().is_some_and(|state| state.reason == "InvalidImageName")
+        && images(&pod.spec) == images(&controller.spec.template.spec)
 }
 
 /// Returns a pod of an outdated revision that blocks the rollout of a `StatefulSet`. Its controller

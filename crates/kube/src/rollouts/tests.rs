@@ -99,6 +99,20 @@ fn a_workload_serves_only_with_its_new_revision_unless_the_user_holds_it_back() 
 }
 
 #[test]
+fn an_invalid_image_fails_at_once_unless_it_has_been_corrected() {
+    let (mut pods, nodes) = (pods(&[("new", "InvalidImageName")]), [node("a").state()]);
+    pods[0].spec.containers = parse(json!([{ "image": "test/App:1" }]));
+    for (image, expected) in [("test/App:1", "Failed"), ("test/app:1", "Pending")] {
+        let spec = json!({ "template": { "spec": { "containers": [{ "image": image }] } } });
+        let controllers = &[("StatefulSet", set(spec, &pods))];
+        let situation =
+            Situation { nodes: &nodes, pods: &pods, controllers, ..Situation::default() };
+        let state = format!("{:?}", situation.object("StatefulSet", "shop", "db").unwrap().state);
+        assert!(state.starts_with(expected) && state.contains("InvalidImageName"), "{state}");
+    }
+}
+
+#[test]
 fn only_a_deployment_is_held_up_by_its_old_pods() {
     for (kind, port, ready, expected) in [
         ("Deployment", 80, 1, true),

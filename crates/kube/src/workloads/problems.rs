@@ -61,7 +61,9 @@ pub(crate) fn explain(pod: &Pod, nodes: &[NodeState], events: &[Event]) -> (Work
     if let Some(state) = pod.failure() {
         let place = pod.failed_container().map(|it| format!(" in the container {it}"));
         let reason = format!("{}{}", state.reason, place.unwrap_or_default());
-        return (Application, describe(&reason, &state.message));
+        // That message has only the pause, which keeps changing, and the pod's UID.
+        let message = if state.reason == "CrashLoopBackOff" { "" } else { &state.message };
+        return (Application, describe(&reason, message));
     }
     if let Some(gates) = pod.unmet_gates() {
         return (Starting, describe("a pod has not passed its readiness gates", gates));

@@ -52,6 +52,9 @@ pub struct Rollout {
     pub ready_for: Option<Duration>,
     /// Whether one of its containers has crashed recently.
     pub has_crashed: bool,
+    /// The path in the API of the last lines that such a container has printed.
+    #[serde(default)]
+    pub crash_log: Option<String>,
     /// Whether it has failed, or one of its containers has crashed or cannot start.
     pub has_failure: bool,
     /// Whether its controller has not seen its latest edit.

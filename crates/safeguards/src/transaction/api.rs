@@ -80,6 +80,13 @@ pub(super) async fn unrecovered(run: &mut Run<'_>, node: &str) -> Option<String>
     }
 }
 
+pub(crate) async fn text(run: &mut Run<'_>, path: &str) -> Result<String, ApiError> {
+    match ask(run, ApiQuery::Get(path.to_owned())).await? {
+        ApiAnswer::Response(body) => Ok(body?.0),
+        _ => Err(unexpected_reply()),
+    }
+}
+
 /// Returns the object or list at `path`, if it can be read.
 pub(crate) async fn get(run: &mut Run<'_>, path: &str) -> Option<serde_json::Value> {
     match ask(run, ApiQuery::Get(path.to_owned())).await {

@@ -21,6 +21,12 @@ pub(super) fn problem(rollout: &Rollout) -> Option<&str> {
     }
 }
 
+/// Returns the rollouts that do not serve, without the Services of the workloads among them.
+pub(super) fn without_symptoms(rollouts: &[Rollout]) -> Vec<&Rollout> {
+    let failed = || rollouts.iter().filter(|it| problem(it).is_some());
+    failed().filter(|service| !failed().any(|it| service.backends.contains(&it.object))).collect()
+}
+
 /// One wait for rollouts. Times are measured from its start.
 pub(super) struct Course {
     /// The time that may pass without progress.
@@ -44,8 +50,9 @@ impl Course {
         }
         if rollouts.is_none() || all.iter().any(|it| problem(it).is_some()) {
             self.serving_since = None;
-            let is_pending = |it: &Rollout| matches!(it.state, RolloutState::Pending(_));
-            let is_hopeless = rollouts.is_some() && !all.iter().any(is_pending);
+            let causes = without_symptoms(all);
+            let is_pending = |it: &&Rollout| matches!(it.state, RolloutState::Pending(_));
+            let is_hopeless = rollouts.is_some() && !causes.iter().any(is_pending);
             return is_hopeless || now >= self.progressed_at + self.timeout;
         }
         let observed = now.saturating_sub(*self.serving_since.get_or_insert(now));
@@ -80,6 +87,23 @@ mod tests {
         };
         let second = (0..1000).find(is_over).unwrap();
         (second, pods(second) == 3)
+    }
+
+    #[test]
+    fn the_service_of_a_failed_workload_does_not_prolong_the_wait() {
+        let rollout = |object: &str, state| Rollout {
+            object: object.to_owned(),
+            state,
+            ..Rollout::default()
+        };
+        let workload = rollout("Deployment shop/web", RolloutState::Failed(String::new()));
+        let mut service = rollout("Service shop/web", RolloutState::Pending(String::new()));
+        let is_over = |all: &[Rollout]| {
+            Course::new(Duration::from_secs(60)).is_over(Some(all), Duration::ZERO)
+        };
+        assert!(!is_over(&[workload.clone(), service.clone()]));
+        service.backends.push(workload.object.clone());
+        assert!(is_over(&[workload, service]));
     }
 
     #[test]

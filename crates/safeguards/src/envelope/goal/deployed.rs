@@ -19,7 +19,7 @@ use k3sup_rs_runner::event::Event;
 use k3sup_rs_runner::hosts::fleet::FleetHost;
 use k3sup_rs_runner::waiter::Waiter;
 
-use super::course::{Course, problem};
+use super::course::{Course, problem, without_symptoms};
 use super::{advice, conclusion, count, describe_applications, dns, stale_addresses};
 use crate::Run;
 use crate::envelope::Envelope;
@@ -286,7 +286,7 @@ async fn finish_rollouts(
         report_losses(run, &others).await;
         // The edit that they have missed may be the correction.
         warn_of_missed_edits(run, &applications);
-        return Err(failure(run, &failed));
+        return Err(failure(run, &failed).await);
     }
     let prefix = if envelope.keeps_changes {
         "the change is kept, although"
@@ -369,17 +369,20 @@ async fn test_ports(run: &mut Run<'_>, rollouts: &mut [Rollout]) {
     }
 }
 
-/// Returns the rollouts that do not serve, without the Services of the workloads among them.
-fn without_symptoms(rollouts: &[Rollout]) -> Vec<&Rollout> {
-    let failed = || rollouts.iter().filter(|it| problem(it).is_some());
-    failed().filter(|service| !failed().any(|it| service.backends.contains(&it.object))).collect()
-}
-
-fn failure(run: &Run<'_>, failed: &[&Rollout]) -> Failure {
+async fn failure(run: &mut Run<'_>, failed: &[&Rollout]) -> Failure {
     // A Service has an entry for each closed port, besides its own.
-    let mut seen = BTreeSet::new();
-    let lines: Vec<&str> =
-        failed.iter().filter_map(|it| problem(it)).filter(|it| seen.insert(*it)).collect();
+    let (mut seen, mut lines) = (BTreeSet::new(), Vec::new());
+    for rollout in failed {
+        let Some(text) = problem(rollout).filter(|text| seen.insert(*text)) else { continue };
+        lines.push(text.to_owned());
+        if let Some(path) = &rollout.crash_log {
+            let log =
+                api::text(run, path).await.unwrap_or_else(|error| format!("(no log: {error})"));
+            // A secret may span several lines.
+            let log = run.context.masker.mask(&log);
+            lines.extend(log.lines().map(|line| format!("  | {line}")));
+        }
+    }
     let message =
         format!("everything was applied, but not everything serves\n{}", lines.join("\n"));
     let mask = |text: &str| run.context.masker.mask(text);
