@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::cluster::{Cluster, HOSTS, application};
 use crate::statistics::median;
 use crate::support::kubernetes::VERSION;
+use crate::support::unchanged_hosts;
 use crate::{kubeadm, virtual_ip};
 
 const SETTLING_TIME: Duration = Duration::from_secs(15);
@@ -117,7 +118,7 @@ pub(crate) fn seconds<T>(work: impl FnOnce() -> T) -> f64 {
 fn unchanged_up(cluster: &Cluster) -> f64 {
     let run = || {
         let output = cluster.fleet.ok("up", &[]);
-        assert_eq!(output.matches("changed=0 ").count(), 3, "{output}");
+        assert_eq!(unchanged_hosts(&output), 3, "{output}");
     };
     median((0..UNCHANGED_RUNS).map(|_| seconds(run)))
 }
