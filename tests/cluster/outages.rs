@@ -93,7 +93,7 @@ fn commands_that_two_servers_can_answer_do_not_wait_out_a_silent_third() {
     signal_host(&lab, "server1", Signal::STOP);
     retry_transient("a write", || Store::of(&lab, &[2, 3]).put("key", "value"));
     let [status, token, save] =
-        [&["status"][..], &["token", "show"], &["snapshot", "save"]].map(|it| lab.operate(it));
+        [&["status"][..], &["token", "show"], &["snapshot", "save"]].map(|it| lab.run(it));
     signal_host(&lab, "server1", Signal::CONT);
     assert!(token.status.success() && save.status.success(), "{}{}", shown(&token), shown(&save));
     let text = shown(&status) + &shown(&save);

@@ -67,7 +67,9 @@ impl FileBatch {
         expected: &mut ExpectedFiles,
     ) -> HostResult<()> {
         let (staged, file) = StagedFile::write(change, partial, hashes, expected).await?;
-        self.flush.add(file).map_err(io_error("write", staged.path.as_ref()))?;
+        if let Some(file) = file {
+            self.flush.add(file).map_err(io_error("write", staged.path.as_ref()))?;
+        }
         self.paths.insert(staged.path.clone());
         self.files.push(staged);
         Ok(())

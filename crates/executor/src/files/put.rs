@@ -43,13 +43,13 @@ pub(super) struct StagedFile {
 }
 
 impl StagedFile {
-    /// Writes and validates the content of `change`. Also returns the open file, which must be synced.
+    /// Writes and validates the content of `change`. Also returns the open file, if it has yet to be synced.
     pub(super) async fn write(
         change: Change,
         partial: &mut Option<PartialFile>,
         hashes: &HashCache,
         expected: &mut ExpectedFiles,
-    ) -> HostResult<(Self, File)> {
+    ) -> HostResult<(Self, Option<File>)> {
         let (change, may_overwrite) = match change {
             Change::PutFileOrOverwrite(change) => (*change, true),
             change => (change, false),
@@ -81,6 +81,12 @@ impl StagedFile {
             }
         })
         .await?;
+        // A validator may execute the file, which it cannot while that is open for writing.
+        let mut file = Some(file);
+        if let Some(file) = file.take_if(|_| !validate.is_empty()) {
+            let path = path.clone();
+            blocking(move || file.sync_all().map_err(io_error("write", path.as_ref()))).await?;
+        }
         run_validator(&validate, &temporary.path, &path).await?;
         let overwrite_with = may_overwrite.then_some((mode, owner));
         Ok((Self { path, temporary, expected, backup, overwrite_with, sha256 }, file))
