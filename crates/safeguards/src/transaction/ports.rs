@@ -21,8 +21,9 @@ pub(crate) type Ports = BTreeMap<SocketAddr, String>;
 /// The number of ports that a host tests in parallel, which bounds the cost on a large cluster.
 const PORTS_MAX: usize = 128;
 
-/// The time that [`await_open`] gives the ports. Some may never have been open.
-const OPENING_TIME: Duration = Duration::from_secs(15);
+/// The time that [`await_open`] gives the ports. Some may never have been open. After a start, the controllers
+/// update no endpoint until their earlier lease of 15 s has expired.
+const OPENING_TIME: Duration = Duration::from_secs(25);
 
 /// Returns the server from which the ports of Services are tested.
 pub(crate) fn client(run: &Run<'_>) -> Option<usize> {
