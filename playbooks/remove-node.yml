@@ -92,6 +92,20 @@
   loop:
     - "{{ layout.unit_file }}"
     - "{{ layout.env_file }}"
-    - "{{ layout.binary }}"
     - "{{ layout.bin_dir }}/k3sup-killall.sh"
   notify: units are gone
+- name: Find out whose program the node has run
+  stat:
+    path: "{{ item }}"
+    get_checksum: false
+  loop: ["{{ layout.binary }}", "{{ ansible_facts.lab_root or '' }}/var/lib/k3sup-rs/own-program"]
+  register: k3sup_program
+- name: Remove the program, unless it is the user's copy
+  file:
+    path: "{{ layout.binary }}"
+    state: absent
+  vars:
+    k3sup_file: "{{ k3sup_program.results[0].stat }}"
+  when:
+    - k3sup_file.exists and not k3sup_program.results[1].stat.exists
+    - "[k3sup_file.dev, k3sup_file.inode, k3sup_file.mtime | int] != run.program"

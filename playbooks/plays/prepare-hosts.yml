@@ -4,6 +4,18 @@
   hosts: servers:agents
   any_errors_fatal: true
   tasks:
+    # The node's directories precede its binary, so one that is there before them is the user's copy of this program.
+    - name: Look for a program that has no node
+      stat:
+        path: "{{ item }}"
+        get_checksum: false
+      loop: ["{{ layout.binary }}", "{{ layout.config_dir }}/config.yaml.d"]
+      register: k3sup_earlier
+      when: distribution != 'k3s' and not k3sup_node.ready | default(false)
+    - name: Keep that program through a reset
+      command:
+        argv: [sh, -c, 'mkdir -p "${0%/*}" && : >"$0"', "{{ ansible_facts.lab_root or '' }}/var/lib/k3sup-rs/own-program"]
+      when: k3sup_earlier.results | map(attribute='stat.exists', default=none) | list == [true, false]
     - name: Look for needrestart
       stat:
         path: "{{ ansible_facts.lab_root or '' }}/etc/needrestart/conf.d"

@@ -136,6 +136,7 @@ pub(crate) fn run_within<'a>(
     let description = json!({
         "id": job.id,
         "stamp": job.stamp,
+        "program": own_file(),
         "ends_cluster": job.options.ends_cluster,
         "past_fence": job.options.past_fence,
         "verifies_nodes": is_operation,
@@ -286,4 +287,11 @@ impl<'a> Hooks<'a> for Policy<'a> {
         report_unknown_state(run);
         result
     }
+}
+
+/// Returns the device, the inode and the time of this program's file, by which a playbook recognises it on a host.
+fn own_file() -> Option<(u64, u64, i64)> {
+    use std::os::unix::fs::MetadataExt as _;
+    let file = std::env::current_exe().and_then(std::fs::metadata).ok()?;
+    Some((file.dev(), file.ino(), file.mtime()))
 }
