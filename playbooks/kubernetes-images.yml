@@ -1,4 +1,5 @@
-# Copies the image archives of `kubernetes_images`, which the node imports, and deletes those that it no longer lists.
+# Copies the image archives of `kubernetes_images`, and deletes those that it no longer lists. The node imports them while
+# it runs, and is not ready until it has.
 
 - name: Create the image directory
   file:
@@ -12,8 +13,7 @@
     dest: "{{ layout.data_dir }}/agent/images/{{ item | basename }}"
     mode: "0600"
   loop: "{{ kubernetes_source.images }}"
-  notify: restart the node
-  register: k3sup_archives
+  tags: [images]
 # Archives that were put there in another way are not on this list, and stay.
 - name: Read the list of copied image archives
   slurp:
@@ -28,8 +28,6 @@
     {{ (copied_images.content | default('') | b64decode).splitlines() | select('match', '[^./][^/]*$')
     | difference(kubernetes_source.images | map('basename') | list) }}
   when: kubernetes_images is defined
-  # The notification saves an archive that a new one replaces, so that a rollback restores it.
-  notify: "{{ ['restart the node'] if k3sup_archives is changed else [] }}"
 - name: Write the list of copied image archives
   copy:
     content: "{{ kubernetes_source.images | map('basename') | join('\n') }}\n"

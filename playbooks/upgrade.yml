@@ -21,11 +21,6 @@
           vars: {k3sup_keeps_settings: true}
         - name: Copy the images
           import_tasks: kubernetes-images.yml
-  handlers:
-    - name: Defer the restart
-      listen: restart the node
-      debug:
-        msg: the images are imported at the node's next start
 
 - name: Upgrade servers one at a time, leader last
   hosts: servers

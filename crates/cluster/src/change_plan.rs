@@ -21,7 +21,8 @@ pub struct ChangePlan {
     pub objects: BTreeMap<&'static str, Vec<String>>,
     /// The hosts, by what happens to their node: `install`, `migrate`, `rejoin`, `start` or `restart`.
     pub nodes: BTreeMap<&'static str, Vec<String>>,
-    /// The hosts, by how their packages or kernel settings differ from the inventory, or which of their pods are replaced.
+    /// The hosts, by how their packages or kernel settings differ from the inventory, or by the images that they import and
+    /// the pods that they replace.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub drift: BTreeMap<String, Vec<String>>,
     /// Whether applying the earlier inventory would not undo the change.
@@ -90,7 +91,8 @@ impl ChangePlan {
         self.drift.retain(|difference, _| {
             let subject = difference.split(' ').next().unwrap_or_default();
             let is_parameter = subject.contains('.') && !subject.starts_with('/');
-            is_parameter && !names.contains(&format!("sysctl.{subject}").as_str())
+            subject == "import"
+                || (is_parameter && !names.contains(&format!("sysctl.{subject}").as_str()))
         });
     }
 

@@ -109,18 +109,23 @@ impl Forecast {
         let mut steps: Vec<_> = program.tasks().filter(|step| run.is_tagged(step)).collect();
         steps.truncate(steps.iter().rposition(|step| restarts(step)).map_or(0, |last| last + 1));
         for step in steps {
-            let is_needed = restarts(step) || PURE_MODULES.contains(&step.task.module.name);
+            let imports = step.inherited.tags.iter().any(|tag| tag == "images");
+            let is_needed =
+                restarts(step) || imports || PURE_MODULES.contains(&step.task.module.name);
             if !is_needed || step.inherited.delegate_to.is_some() {
                 continue;
             }
             for job in run.plan_jobs(step, &vars, &hosts).await {
                 for item in &job.items {
                     if let ItemStage::Planned(_, planned) = &item.stage
-                        && restarts(step)
                         && planned.is_reported_as_changed()
                     {
-                        restarting.insert(job.owner);
-                        self.add_changes(run, job.owner, &planned.plan.changes);
+                        if restarts(step) {
+                            restarting.insert(job.owner);
+                            self.add_changes(run, job.owner, &planned.plan.changes);
+                        } else if imports {
+                            self.add_import(run, job.owner, &planned.plan.changes);
+                        }
                     }
                     if let Some(host) = run.hosts.get_mut(job.owner) {
                         register(host, step, &item.stage);
@@ -162,6 +167,20 @@ impl Forecast {
                     }
                 }
             }
+        }
+    }
+
+    fn add_import(&mut self, run: &Run<'_>, index: usize, changes: &[Change]) {
+        let archive = changes.iter().find_map(|change| match change {
+            Change::PutFile { path, .. } => path.rsplit('/').next(),
+            _ => None,
+        });
+        if let Some((archive, host)) = archive.zip(run.hosts.get(index)) {
+            self.plan
+                .drift
+                .entry(format!("import {archive}"))
+                .or_default()
+                .push(host.name().to_owned());
         }
     }
 

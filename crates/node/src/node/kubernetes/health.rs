@@ -1,9 +1,12 @@
 //! The health of a group of components.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 use k3sup_rs_protocol::view::{ComponentView, KubernetesView};
 use tokio::sync::watch;
+
+use super::images::{ArchiveVersion, list_archives};
 
 const STARTING: &str = "it is starting";
 
@@ -29,9 +32,18 @@ struct State {
     restarts: BTreeMap<&'static str, &'static str>,
     /// The warnings of each source.
     warnings: BTreeMap<&'static str, Vec<String>>,
+    /// The directory of the image archives, and those that have had their turn.
+    imported: Option<(PathBuf, BTreeSet<ArchiveVersion>)>,
 }
 
 impl State {
+    /// Reads the directory anew, so that whoever has just copied an archive can wait for its import.
+    fn pending_import(&self) -> Option<String> {
+        let (directory, imported) = self.imported.as_ref()?;
+        let archives = list_archives(directory);
+        Some(format!("importing {}", archives.difference(imported).next()?.0.display()))
+    }
+
     fn is_healthy(&self, name: &str) -> bool {
         self.conditions.contains(name)
             || self.components.iter().any(|it| it.name == name && it.problem.is_none())
@@ -113,6 +125,10 @@ impl Health {
         self.0.send_modify(|state| drop(state.warnings.insert(source, warnings)));
     }
 
+    pub(super) fn set_imported(&self, directory: &Path, archives: BTreeSet<ArchiveVersion>) {
+        self.0.send_modify(|state| state.imported = Some((directory.to_owned(), archives)));
+    }
+
     /// Has the component `name` restarted after its next health check.
     pub(super) fn request_restart(&self, name: &'static str, reason: &'static str) {
         self.0.send_modify(|state| state.restarts.extend([(name, reason)]));
@@ -151,6 +167,8 @@ impl Health {
         let describe = |component: &ComponentView| {
             Some(format!("{} is not healthy: {}", component.name, component.problem.as_ref()?))
         };
-        view.problem = view.problem.take().or_else(|| state.components.iter().find_map(describe));
+        let problem =
+            || state.components.iter().find_map(describe).or_else(|| state.pending_import());
+        view.problem = view.problem.take().or_else(problem);
     }
 }

@@ -25,7 +25,7 @@ const PINNED_BY_NODE: &str = "k3sup.io/pinned";
 const CTR_ARGUMENTS: [&str; 5] = ["--address", SOCKET, "--namespace", "k8s.io", "images"];
 
 /// The interval at which the directory is read.
-const SCAN_INTERVAL: Duration = Duration::from_secs(2);
+const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The interval at which deleted images are imported again. Early releases of containerd 1.6 and 1.7
 /// ignore pins.
@@ -44,7 +44,7 @@ const PARTIAL_LAYER: [&str; 2] = ["unexpected commit size", "unable to resume wr
 const LOST_CONTENT: &str = "blob not found";
 
 /// The path, size and modification time of an archive.
-type ArchiveVersion = (PathBuf, u64, SystemTime);
+pub(super) type ArchiveVersion = (PathBuf, u64, SystemTime);
 
 /// The digest of each image, by its name.
 type Digests = BTreeMap<String, String>;
@@ -76,7 +76,7 @@ impl ImageImporter {
         let mut outcomes = self.earlier_imports().await.unwrap_or_default();
         loop {
             health.wait_until(containerd::NAME, true).await;
-            let archives = self.archives();
+            let archives = list_archives(&self.directory);
             self.import_missing(&archives, &mut outcomes).await;
             let (mut images, mut warnings) = (BTreeSet::new(), Vec::new());
             for outcome in outcomes.values() {
@@ -95,22 +95,15 @@ impl ImageImporter {
                 tracing::warn!("images: cannot pin the imported images: {error}");
             }
             health.set_warnings("images", warnings);
+            health.set_imported(&self.directory, archives.clone());
             health.set(NAME, Ok(()));
             let finished_at = Instant::now();
-            while self.archives() == archives && finished_at.elapsed() < REPAIR_INTERVAL {
+            while list_archives(&self.directory) == archives
+                && finished_at.elapsed() < REPAIR_INTERVAL
+            {
                 tokio::time::sleep(SCAN_INTERVAL).await;
             }
         }
-    }
-
-    fn archives(&self) -> BTreeSet<ArchiveVersion> {
-        let version = |path: PathBuf| {
-            let metadata = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
-            Some((path, metadata.len(), metadata.modified().ok()?))
-        };
-        let entries = std::fs::read_dir(&self.directory).into_iter().flatten().flatten();
-        let complete = entries.filter(|it| !is_unfinished_copy(&it.file_name().to_string_lossy()));
-        complete.filter_map(|entry| version(entry.path())).collect()
     }
 
     async fn import_missing(
@@ -170,7 +163,7 @@ impl ImageImporter {
         let earlier: Vec<(ArchiveVersion, Digests)> =
             serde_json::from_slice(&std::fs::read(self.cache_file()).ok()?).ok()?;
         let present = listed_digests(&ctr(&["list"]).await.ok()?);
-        let is_unchanged = earlier.iter().map(|it| &it.0).eq(&self.archives())
+        let is_unchanged = earlier.iter().map(|it| &it.0).eq(&list_archives(&self.directory))
             && earlier.iter().flat_map(|it| &it.1).all(|(name, it)| present.get(name) == Some(it));
         is_unchanged
             .then(|| earlier.into_iter().map(|it| (it.0, ImportOutcome::Images(it.1))).collect())
@@ -225,6 +218,16 @@ impl ImageImporter {
         }
         Ok(())
     }
+}
+
+pub(super) fn list_archives(directory: &Path) -> BTreeSet<ArchiveVersion> {
+    let version = |path: PathBuf| {
+        let metadata = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
+        Some((path, metadata.len(), metadata.modified().ok()?))
+    };
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let complete = entries.filter(|it| !is_unfinished_copy(&it.file_name().to_string_lossy()));
+    complete.filter_map(|entry| version(entry.path())).collect()
 }
 
 /// Returns the warning about a failed import, with the remedy for its cause.

@@ -158,8 +158,7 @@ fn only_the_image_archives_of_the_stored_list_are_deleted() {
     let directory = tempfile::tempdir().unwrap();
     let vars = json!({ "kubernetes_images": [], "kubernetes_source": { "images": [] } });
     let tasks = json!([{ "import_tasks": "kubernetes-images.yml" }]);
-    let handlers = json!([{ "name": "restart the node", "debug": {} }]);
-    let play = json!([{ "hosts": "all", "vars": vars, "tasks": tasks, "handlers": handlers }]);
+    let play = json!([{ "hosts": "all", "vars": vars, "tasks": tasks }]);
     std::fs::write(directory.path().join("prune.yml"), play.to_string()).unwrap();
     assert_succeeded(&block_on(stage.play("prune.yml", Some(directory.path()))).unwrap());
     let files = &stage.world.lock().hosts["server1"].files;
