@@ -3,8 +3,7 @@
 all:
   vars:
     cluster_name: multipass
-    # Only the store. docs/guide/getting-started.md has the settings for Kubernetes and K3s.
-    distribution: builtin
+    kubernetes_version: v1.34.3
     ansible_host: "{{ addresses[inventory_hostname] }}"
     ansible_user: ubuntu
     ansible_become: true

@@ -3,8 +3,7 @@
 all:
   vars:
     cluster_name: vagrant
-    # Only the store. docs/guide/getting-started.md has the settings for Kubernetes and K3s.
-    distribution: builtin
+    kubernetes_version: v1.34.3
     # This file has the address, port, user and key of each host, by name. Recreated machines have new keys.
     ansible_ssh_common_args: >-
       -F {{ inventory_dir }}/../vagrant/.vagrant/ssh-config
