@@ -41,3 +41,13 @@
     dest: "{{ layout.config_dir }}/config.yaml.d/labels.yaml"
     mode: "0600"
   when: kubernetes_node.runs_pods
+- name: Configure the add-ons
+  copy:
+    content: "{{ kubernetes_node.addons | to_json }}\n"
+    dest: "{{ layout.data_dir }}/addons.json"
+    mode: "0600"
+  notify: restart the node
+  when:
+    - kubernetes_node.addons is not none
+    # `replace` and `remove` turn them on for no node that stays.
+    - inventory_hostname in k3sup_joining_hosts | default([inventory_hostname]) or not k3sup_node.ready

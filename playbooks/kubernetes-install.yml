@@ -16,6 +16,7 @@
             PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
             has() { command -v "$1" >/dev/null; }
             has iptables || echo iptables
+            has nft || echo nftables
             # BusyBox's ip does not show the protocol that marks the node's routes.
             ip -V >/dev/null 2>&1 || if has dnf; then echo iproute; else echo iproute2; fi
             if [ "$0" != own ]; then
@@ -31,9 +32,16 @@
       register: missing_packages
     - name: Install the missing packages
       package:
-        name: "{{ missing_packages.stdout_lines }}"
+        name: "{{ missing_packages.stdout_lines | difference(['nftables']) }}"
         state: present
-      when: missing_packages.stdout_lines | length > 0
+      when: missing_packages.stdout_lines | difference(['nftables']) | length > 0
+    # A host without a package repository can still run everything but network policies, which `up` then refuses.
+    - name: Install nftables
+      package:
+        name: nftables
+        state: present
+      failed_when: false
+      when: "'nftables' in missing_packages.stdout_lines and kubernetes_node.addons.network_policies"
     # Debian's package starts a containerd that only Docker would use. A Docker that is installed later starts it again.
     - name: Stop the service of the new containerd package
       shell: command -v dockerd || [ ! -e /run/containerd/containerd.sock ] || systemctl disable --now containerd

@@ -45,7 +45,7 @@
   # If the path is a link, only these entries of its target are removed.
   loop:
     - path: "{{ layout.data_dir }}"
-      entries: [server, agent, agent-removed-*, kubernetes, node-password, node-args.json, k3sup-pod-check, k3sup-after-hook]
+      entries: [server, agent, agent-removed-*, kubernetes, storage, addons.json, node-password, node-args.json, k3sup-pod-check, k3sup-after-hook]
     - path: "{{ layout.config_dir }}"
       entries: [config.yaml, config.yaml.d, token, agent-token, k3sup.yaml, registries.yaml]
     - path: "{{ layout.bin_dir | dirname }}/lib/k3sup"

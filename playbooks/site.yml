@@ -28,7 +28,7 @@
 # With Kubernetes, it also gets these:
 #   k3sup_api_servers   the servers whose API worked when the run started
 #   k3sup_api_host      the server through which to reach the API while this host is maintained
-#   kubernetes_node     releases_dir, runs_pods, nodes_without_pods, start_timeout, cluster_cidr, dns_address and domain
+#   kubernetes_node     releases_dir, runs_pods, nodes_without_pods, start_timeout, cluster_cidr, dns_address, domain and addons
 #   kubernetes_source   the release: version, current (the installed version), programs (name, path on the control
 #                       node and is_executable), images, and on servers the path of kubectl
 

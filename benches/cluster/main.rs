@@ -5,12 +5,13 @@
 //!
 //! ```text
 //! K3SUP_TEST_HOSTS=$(cargo xtask tools kubernetes-hosts) cargo bench --bench cluster -- \
-//!     [rounds=3] [baseline=PROGRAM] [kubeadm=no] [wear=MINUTES] [k3s=yes]
+//!     [rounds=3] [baseline=PROGRAM] [kubeadm=no] [wear=MINUTES] [k3s=yes] [addons=DIRECTORY]
 //! ```
 //!
 //! `wear` measures only the writes to the stores' disks, in rounds of that length. `BENCH_BINARY`
 //! overrides the program to measure. `k3s=yes` compares `up` with k3s-ansible instead, and needs the
-//! image and the variables of the tests on a real K3s (docs/internals/testing.md).
+//! image and the variables of the tests on a real K3s (docs/internals/testing.md). `addons` measures the node's add-ons,
+//! beside the local-path-provisioner in that directory.
 
 #![allow(
     clippy::expect_used,
@@ -24,6 +25,7 @@
 )]
 #![allow(dead_code, reason = "the benchmark uses only part of the test modules")]
 
+mod addons;
 #[path = "../../tests/hosts/cgroups.rs"]
 mod cgroups;
 #[path = "../../tests/hosts/built_in_kubernetes/cluster.rs"]
@@ -55,8 +57,9 @@ use statistics::median;
 
 fn main() {
     let program = std::env::var_os("BENCH_BINARY").unwrap_or_else(|| support::BINARY.into());
-    let mut tools = vec![("k3sup-rs", Tool::Program(program.into())), ("kubeadm", Tool::Kubeadm)];
-    let (mut rounds, mut wear, mut is_k3s) = (3, None, false);
+    let mut tools =
+        vec![("k3sup-rs", Tool::Program(program.clone().into())), ("kubeadm", Tool::Kubeadm)];
+    let (mut rounds, mut wear, mut is_k3s, mut provisioner) = (3, None, false, None);
     for word in std::env::args().skip(1).filter(|word| word != "--bench") {
         match word.split_once('=') {
             Some(("rounds", count)) => rounds = count.parse().expect("a number"),
@@ -68,11 +71,16 @@ fn main() {
             }
             Some(("kubeadm", "no")) => tools.retain(|it| it.0 != "kubeadm"),
             Some(("k3s", "yes")) => is_k3s = true,
+            Some(("addons", path)) => provisioner = Some(std::path::PathBuf::from(path)),
             Some(("wear", minutes)) => {
                 wear = Some(Duration::from_secs(60) * minutes.parse().expect("a number"));
             }
             _ => panic!("unknown option {word}"),
         }
+    }
+    if let Some(peer) = provisioner {
+        let results: Vec<_> = (0..rounds).map(|_| addons::round(program.as_ref(), &peer)).collect();
+        return print_table(&addons::TOOLS, &results);
     }
     if is_k3s {
         let results: Vec<_> = (0..rounds).map(|_| real_k3s::round()).collect();

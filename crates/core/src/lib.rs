@@ -15,6 +15,7 @@
 //! - [`digest`]: SHA-256 for bulk data.
 
 pub mod address;
+pub mod address_range;
 pub mod advice;
 pub mod digest;
 pub mod duration;

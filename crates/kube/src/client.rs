@@ -33,6 +33,9 @@ pub fn escape(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
+/// The body of a response that does not end soon.
+pub(crate) type Chunks = BoxStream<'static, Vec<u8>>;
+
 /// Delivers requests to an API server.
 pub trait Transport: Send + Sync {
     /// Returns the body of a successful response.
@@ -46,8 +49,8 @@ pub trait Transport: Send + Sync {
         Box::pin(async move { Ok((self.send(request).await?, Vec::new())) })
     }
 
-    /// Opens the watch at `path`, and yields whenever data arrives. Returns `None` if that is not possible.
-    fn watch<'a>(&'a self, _path: &'a str) -> BoxFuture<'a, Option<BoxStream<'static, ()>>> {
+    /// Opens the watch at `path`, and yields its data as it arrives. Returns `None` if that is not possible.
+    fn watch<'a>(&'a self, _path: &'a str) -> BoxFuture<'a, Option<Chunks>> {
         Box::pin(async { None })
     }
 }
@@ -66,6 +69,8 @@ struct Page<T> {
 struct PageMetadata {
     #[serde(default, rename = "continue")]
     next: String,
+    #[serde(default, rename = "resourceVersion")]
+    version: String,
 }
 
 impl Client {
@@ -78,7 +83,7 @@ impl Client {
         self.0.send(request).await
     }
 
-    pub(crate) async fn watch(&self, path: &str) -> Option<BoxStream<'static, ()>> {
+    pub(crate) async fn watch(&self, path: &str) -> Option<Chunks> {
         Some(self.0.watch(path).await?.fuse().boxed())
     }
 
@@ -103,14 +108,21 @@ impl Client {
 
     /// Returns all objects of the collection at `path`, which may have a query.
     pub async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, ApiError> {
-        let separator = if path.contains('?') { '&' } else { '?' };
-        let first_page = format!("{path}{separator}limit={PAGE_SIZE}");
+        Ok(self.list_with_version(path).await?.0)
+    }
+
+    /// Like [`Self::list`], but also returns the version from which a watch continues the list.
+    pub(crate) async fn list_with_version<T: DeserializeOwned>(
+        &self,
+        path: &str,
+    ) -> Result<(Vec<T>, String), ApiError> {
+        let first_page = with_query(path, &format!("limit={PAGE_SIZE}"));
         let (mut objects, mut path) = (Vec::new(), first_page.clone());
         loop {
             let page: Page<T> = self.get(&path).await?;
             objects.extend(page.items.unwrap_or_default());
             if page.metadata.next.is_empty() {
-                return Ok(objects);
+                return Ok((objects, page.metadata.version));
             }
             path = format!("{first_page}&continue={}", escape(&page.metadata.next));
         }
@@ -134,11 +146,7 @@ impl Client {
     }
 
     /// Applies `object` on the server side, and returns the result and the API server's warnings.
-    pub(crate) async fn apply(
-        &self,
-        path: &str,
-        object: &Json,
-    ) -> Result<(Json, Vec<String>), ApiError> {
+    pub async fn apply(&self, path: &str, object: &Json) -> Result<(Json, Vec<String>), ApiError> {
         let body = json_as_yaml(&object.to_string());
         let request =
             ApiRequest { verb: ApiVerb::Apply, path: path.to_owned(), body: Some(ApiBody(body)) };
@@ -173,6 +181,11 @@ impl Client {
         })
         .await
     }
+}
+
+/// Adds `parameters` to `path`, which may have a query already.
+pub(crate) fn with_query(path: &str, parameters: &str) -> String {
+    format!("{path}{}{parameters}", if path.contains('?') { '&' } else { '?' })
 }
 
 /// Escapes the characters that a program refuses or folds if it reads `json` as YAML.

@@ -25,6 +25,7 @@ pub mod json;
 mod local;
 pub mod maintenance;
 pub mod manifests;
+pub mod mirror;
 pub mod network_test;
 pub mod node_metadata;
 pub mod objects;

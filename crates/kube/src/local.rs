@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream};
+use futures::stream;
 use k3sup_rs_core::error::chain;
 use k3sup_rs_core::pki::{KeyPairPem, tls};
 use k3sup_rs_core::secret::Secret;
@@ -23,6 +23,7 @@ use serde_json::Value as Json;
 use tokio::io::AsyncWriteExt as _;
 
 use crate::Transport;
+use crate::client::Chunks;
 
 /// The timeout for a read.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -95,14 +96,13 @@ impl Transport for LocalTransport {
         Box::pin(async move { self.deliver(&request).await })
     }
 
-    fn watch<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Option<BoxStream<'static, ()>>> {
+    fn watch<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Option<Chunks>> {
         Box::pin(async move {
             let DirectConnection { client, url } = self.direct.as_ref()?;
             let request = client.get(format!("{url}{path}")).send();
             let response = tokio::time::timeout(READ_TIMEOUT, request).await.ok()?.ok()?;
             let chunks = stream::unfold(response.error_for_status().ok()?, |mut body| async {
-                body.chunk().await.ok()??;
-                Some(((), body))
+                Some((body.chunk().await.ok()??.into(), body))
             });
             Some(chunks.boxed())
         })

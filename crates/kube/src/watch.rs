@@ -6,7 +6,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 
 use crate::Client;
-use crate::client::POLL_INTERVAL;
+use crate::client::{POLL_INTERVAL, with_query};
 use crate::objects::{Object, Unread};
 
 /// The longest pause. A wait may also depend on other objects, and has a deadline to keep.
@@ -22,11 +22,11 @@ impl Watch {
     /// Starts to watch the collection at `path`, which may have a query. If the transport or the API
     /// server cannot do that, [`Self::changed`] pauses for a fixed interval.
     pub(crate) async fn start(client: &Client, path: &str) -> Self {
-        let separator = if path.contains('?') { '&' } else { '?' };
-        let list = client.get::<Object<Unread, Unread>>(&format!("{path}{separator}limit=1")).await;
+        let list = client.get::<Object<Unread, Unread>>(&with_query(path, "limit=1")).await;
         let Ok(list) = list else { return Self(None) };
-        let version = list.metadata.resource_version;
-        Self(client.watch(&format!("{path}{separator}watch=true&resourceVersion={version}")).await)
+        let query = format!("watch=true&resourceVersion={}", list.metadata.resource_version);
+        let chunks = client.watch(&with_query(path, &query)).await;
+        Self(chunks.map(|chunks| chunks.map(drop).boxed()))
     }
 
     /// Returns once an object has changed since the last call, or after a short time.

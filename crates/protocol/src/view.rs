@@ -110,7 +110,7 @@ impl KubernetesView {
 }
 
 /// The names that a built-in node puts, with a colon, before its components' log messages.
-pub const LOG_COMPONENTS: [&str; 8] = [
+pub const LOG_COMPONENTS: [&str; 9] = [
     "kube-apiserver",
     "kube-controller-manager",
     "kube-scheduler",
@@ -119,6 +119,7 @@ pub const LOG_COMPONENTS: [&str; 8] = [
     "containerd",
     "pod-network",
     "images",
+    "addons",
 ];
 
 /// One Kubernetes component of a built-in node.

@@ -8,7 +8,7 @@ use super::{CommandLineFlag, repeated_flag};
 
 /// Each flag's name, the name of its value, and its help.
 #[rustfmt::skip]
-const HELP: [(&str, &str, &str); 19] = [
+const HELP: [(&str, &str, &str); 22] = [
     ("kubernetes-dir", "DIR", "Run Kubernetes, with the programs of a release in this directory"),
     ("cluster-cidr", "CIDR", "Network of the pods [default: 10.42.0.0/16]"),
     ("service-cidr", "CIDR", "Network of the Services [default: 10.43.0.0/16]"),
@@ -17,6 +17,9 @@ const HELP: [(&str, &str, &str); 19] = [
     ("service-node-port-range", "RANGE", "Ports of NodePort Services [default: 30000-32767]"),
     ("disable-agent", "BOOL", "Run no kubelet, and so no pods"),
     ("disable-kube-proxy", "BOOL", "Run no kube-proxy"),
+    ("disable", "NAME", "Turn off the add-on local-storage or servicelb; may be repeated"),
+    ("disable-network-policy", "BOOL", "Enforce no network policies"),
+    ("default-local-storage-path", "DIR", "Directory of new local volumes [default: storage in --data-dir]"),
     ("cni", "bridge|none", "Pod network: a bridge with host routes, or your own plugin [default: bridge]"),
     ("container-runtime-endpoint", "SOCKET", "Use this container runtime instead of running containerd"),
     ("pause-image", "IMAGE", "Image of the pod sandboxes [default: containerd's at the first start]"),

@@ -4,7 +4,7 @@
 
 use super::cluster::{Cluster, HOSTS};
 use super::{
-    comes_up, drains, goals, reboots, removal, reset_ends_the_pods,
+    addons, comes_up, drains, goals, reboots, removal, reset_ends_the_pods,
     restart_leaves_the_pods_running, restores, slips, virtual_ip,
 };
 use crate::support::kubernetes::VERSION;
@@ -24,6 +24,7 @@ fn applications_and_their_data_outlast_the_main_commands() {
         drains::a_pod_stays_with_the_files_of_its_host_path(cluster),
         reboots(cluster),
         cluster.stop_clients(),
+        addons::deleting_a_claim_deletes_only_its_directory(cluster),
         goals::the_advice_on_replicas_ends_the_warning(cluster),
         restores(cluster),
         virtual_ip::serves_kubectl(cluster),

@@ -60,11 +60,11 @@ fn faulty_objects() -> Json {
         },
         {
             "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": { "name": "data" },
-            "spec": { "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Mi" } } },
+            "spec": { "storageClassName": "missing", "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Mi" } } },
         },
         {
             "apiVersion": "v1", "kind": "Service", "metadata": { "name": "public" },
-            "spec": { "type": "LoadBalancer", "ports": [{ "port": 80 }] },
+            "spec": { "type": "LoadBalancer", "loadBalancerClass": "k3sup.test/missing", "ports": [{ "port": 80 }] },
         },
     ] })
 }

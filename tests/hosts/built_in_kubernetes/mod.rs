@@ -1,5 +1,6 @@
 //! The life of a Kubernetes cluster on the built-in node, with an application that must keep serving.
 
+mod addons;
 pub mod boots;
 pub mod cluster;
 pub mod drains;
@@ -362,7 +363,7 @@ fn reset_ends_the_pods(cluster: &mut Cluster) {
     cluster.ok("reset", &["--yes"]);
     virtual_ip::assert_removed(cluster);
     for (host, ..) in HOSTS {
-        let remains = "ps -eo stat,comm | grep -E '^[^Z]* (httpd|coredns|kube|containerd-shim)'; ip route | grep 10.42; iptables-save | grep KUBE; \
+        let remains = "ps -eo stat,comm | grep -E '^[^Z]* (httpd|coredns|kube|containerd-shim)'; ip route | grep 10.42; iptables-save | grep KUBE; nft list tables | grep k3sup; \
                        ls /usr/local/lib | grep k3sup; ls /usr/local/bin | grep kubectl; true";
         assert_eq!(cluster.fleet.on(host, remains), "", "{host}");
     }

@@ -72,7 +72,8 @@ fn start_pod_with_volume(cluster: &Cluster) {
         "local": { "path": "/srv/volume" },
         "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [on_agent] }] } },
     });
-    let claim = json!({ "accessModes": modes, "resources": { "requests": size } });
+    let claim =
+        json!({ "storageClassName": "", "accessModes": modes, "resources": { "requests": size } });
     let pod = json!({
         "nodeName": "agent1",
         "containers": [{ "name": "db", "image": IMAGE, "volumeMounts": [{ "name": "data", "mountPath": "/data" }] }],

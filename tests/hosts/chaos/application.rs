@@ -111,7 +111,8 @@ fn database(host: &str) -> Json {
         "local": { "path": "/srv/volume" },
         "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [on_host] }] } },
     });
-    let claim = json!({ "accessModes": modes, "resources": { "requests": size } });
+    let claim =
+        json!({ "storageClassName": "", "accessModes": modes, "resources": { "requests": size } });
     let pod = json!({
         "nodeSelector": { "kubernetes.io/hostname": host },
         "terminationGracePeriodSeconds": 1,

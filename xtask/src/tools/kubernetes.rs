@@ -18,7 +18,7 @@ const HELM_3: &str = "kubernetes-helm=3.19.0";
 const COREDNS: &str = "coredns=1.8.4";
 
 const POD_PACKAGES: &[&str] =
-    &["containerd", "runc", "containernetworking-plugins", "docker-registry"];
+    &["containerd", "runc", "containernetworking-plugins", "docker-registry", "nftables"];
 
 /// Installs each release into `target/kubernetes/VERSION`, and returns the programs of the newest.
 pub(super) fn install(sh: &Shell) -> Result<PathBuf> {

@@ -85,6 +85,10 @@ pub(super) fn bind(
     json::remove(claim, "/metadata/annotations", &BINDING);
     let reason = match volume.change_for(claim, scope) {
         Ok(change) => {
+            // The volume has no class then, and would not match a default that the cluster has got since.
+            if json::entry(claim, "/spec", "storageClassName").is_none() {
+                json::set(claim, "/spec", "storageClassName", "");
+            }
             notes.push(volume.describe_return(&name));
             return Some(change);
         }

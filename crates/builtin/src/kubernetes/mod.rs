@@ -2,6 +2,7 @@
 //!
 //! A host keeps each release in a directory of its own. The link `current` names the one to run.
 
+mod addons;
 mod network;
 mod release;
 mod versions;
@@ -44,6 +45,7 @@ struct NodePlan {
     release: ReleaseSettings,
     /// The networks, on a server.
     network: Option<ClusterNetwork>,
+    addons: k3sup_rs_addons::Settings,
 }
 
 impl NodePlan {
@@ -119,6 +121,7 @@ fn node_plans(run: &dyn RunState) -> Result<Vec<NodePlan>, Failure> {
             runs_pods: facts.lab_root.is_none() && !settings.disable_agent(),
             release,
             network: network.transpose().map_err(invalid)?,
+            addons: addons::configured(settings),
         });
     }
     if !nodes.is_empty() && !without.is_empty() {
@@ -152,6 +155,7 @@ pub(crate) async fn prepare(
             "nodes_without_pods": nodes_without_pods,
             "cluster_cidr": network.map(|network| &network.cluster_cidr),
             "dns_address": network.map(|network| network.dns_address),
+            "addons": addons::of(node, &nodes),
             "domain": network.map(|network| &network.domain),
         });
         let mut vars = BTreeMap::from([("kubernetes_node".to_owned(), Var::Plain(values))]);

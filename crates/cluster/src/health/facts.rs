@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use k3sup_rs_protocol::ApiError;
-use k3sup_rs_protocol::health::{ClusterObjects, HealthProbe, HealthProbeResult};
+use k3sup_rs_protocol::health::{
+    ClusterObjects, HealthProbe, HealthProbeResult, PolicyEnforcement,
+};
 use k3sup_rs_protocol::layout::Distribution;
 use k3sup_rs_protocol::view::ClusterView;
 
@@ -49,7 +51,14 @@ impl HealthFacts {
 
     /// Returns whether network policies have an effect.
     pub(super) fn enforces_policies(&self) -> bool {
-        self.settings.enforces_policies
+        let mut nodes = self.objects.iter().flat_map(|objects| &objects.nodes);
+        let is_built_in = match self.settings.distribution {
+            Distribution::K3s => !self.settings.disables_policies,
+            Distribution::Embedded => {
+                nodes.all(|node| node.policies == PolicyEnforcement::Enforced)
+            }
+        };
+        is_built_in
             || self.settings.has_custom_network
             || self.objects.as_ref().is_some_and(|objects| objects.has_policy_controller)
     }
@@ -68,8 +77,8 @@ pub struct HealthSettings {
     pub has_custom_network: bool,
     /// The UDP port through which the distribution tunnels the traffic of pods.
     pub overlay_port: Option<u16>,
-    /// Whether the distribution enforces network policies itself.
-    pub enforces_policies: bool,
+    /// Whether the distribution is told not to enforce network policies.
+    pub disables_policies: bool,
     /// Whether a controller runs without leader election, and so leaves its Lease alone.
     pub skips_leader_election: bool,
 }

@@ -2,8 +2,7 @@
 
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::problem::{Problem, Severity};
-use k3sup_rs_protocol::health::{Aspect, ClusterObjects, ObjectFault};
-use k3sup_rs_protocol::layout::Distribution;
+use k3sup_rs_protocol::health::{Aspect, ClusterObjects, ObjectFault, PolicyEnforcement};
 
 use super::{HealthFacts, bad, unknown, warning};
 use crate::checks::workloads::names;
@@ -47,6 +46,12 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Probl
                 all.push(warning(Aspect::Workloads, share.to_string()).advise(share.remedy()));
             }
             ObjectFault::LoadBalancer(name) => balancers.push(name.clone()),
+            ObjectFault::RefusedAddress { service, reason } => {
+                let (cause, step) =
+                    reason.split_once("; ").unwrap_or((reason, "correct the Service"));
+                let message = format!("the Service {service} has no address: {cause}");
+                all.push(warning(Aspect::LoadBalancers, message).advise(step));
+            }
             ObjectFault::Endpoints(name) => outdated.push(name.clone()),
             ObjectFault::PodStart { .. } => {}
         }
@@ -75,18 +80,36 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Probl
         &balancers,
         "install an implementation with free addresses, such as MetalLB, or use their node ports",
     );
-    if !facts.enforces_policies() {
-        let step = match facts.settings.distribution {
-            Distribution::K3s => "remove `disable-network-policy` from the servers' settings",
-            Distribution::Embedded => "install a policy controller, such as kube-network-policies",
-        };
-        let problem = "all traffic passes, because nothing enforces these NetworkPolicy objects";
-        warn(Aspect::NetworkPolicies, problem, &objects.network_policies, step);
-    }
+    all.extend(unenforced_policies(facts, objects));
     all.extend(objects.unread.iter().map(|(aspect, reason)| {
         unknown(*aspect, format!("the check `{}` did not run: {reason}", aspect.name()))
     }));
     all
+}
+
+fn unenforced_policies(facts: &HealthFacts, objects: &ClusterObjects) -> Option<Problem<Aspect>> {
+    if objects.network_policies.is_empty() || facts.enforces_policies() {
+        return None;
+    }
+    let policies = names(&objects.network_policies);
+    let failure = objects.nodes.iter().find_map(|node| match &node.policies {
+        PolicyEnforcement::Failed(reason) => Some((&node.name, reason)),
+        _ => None,
+    });
+    if let Some((node, reason)) = failure {
+        let message =
+            format!("{node} cannot enforce the NetworkPolicy objects {policies}: {reason}");
+        return Some(warning(Aspect::NetworkPolicies, message).advise(PolicyEnforcement::REMEDY));
+    }
+    let message = format!(
+        "all traffic passes, because nothing enforces these NetworkPolicy objects: {policies}"
+    );
+    let remedy = if facts.settings.disables_policies {
+        Remedy::manual("remove `disable-network-policy` from the servers' settings")
+    } else {
+        Remedy::up()
+    };
+    Some(warning(Aspect::NetworkPolicies, message).advise(remedy))
 }
 
 fn outdated_endpoints(services: &[String]) -> Problem<Aspect> {

@@ -142,7 +142,7 @@ fn a_service_whose_ports_are_all_closed_is_reported_unless_a_policy_may_intend_t
     let mut cut_off = facts.clone();
     cut_off.hosts.iter_mut().find(|it| it.name == "a1").unwrap().contact = Some(Err(String::new()));
     assert!(problems(&timing_out(cut_off, both)).iter().all(|it| !it.starts_with(start)));
-    facts.settings.enforces_policies = true;
+    enforce_policies(&mut facts);
     objects(&mut facts).network_policies.push("shop/isolated".to_owned());
     assert_eq!(problems(&timing_out(facts, both)), [""; 0]);
 }
@@ -285,13 +285,19 @@ fn one_frozen_or_hung_dns_pod_is_found_behind_a_working_service() {
     assert_one_problem(&hung, "bad s2: the CoreDNS pod dns-s2 does not answer", "delete pod");
 }
 
+fn enforce_policies(facts: &mut HealthFacts) {
+    for node in &mut objects(facts).nodes {
+        node.policies = k3sup_rs_protocol::health::PolicyEnforcement::Enforced;
+    }
+}
+
 #[test]
 fn only_an_enforced_policy_excuses_silent_dns() {
     let mut facts = timing_out(cluster(), |host, probe| host == "a1" && asks(probe, DNS.into()));
     objects(&mut facts).network_policies.push("kube-system/deny".to_owned());
     let found = problems(&facts);
     assert!(found[0].starts_with("bad a1") && found[1].contains("nothing enforces"), "{found:?}");
-    facts.settings.enforces_policies = true;
+    enforce_policies(&mut facts);
     assert_one_problem(&facts, "unknown a1", "");
 }
 

@@ -160,6 +160,10 @@ const BUILT_IN_KUBERNETES: &[Variable] = &[
         .default_value("https://get.helm.sh").embedded().kubernetes().on(SERVERS),
     variable("cni", Choice(&["bridge", "none"]), "The pod network; `none` leaves it to you")
         .default_value("bridge").embedded().kubernetes(),
+    variable("service_addresses", List(&Joined(Syntax::AddressRange)),
+        "Free addresses in the nodes' subnet, of which each LoadBalancer Service gets its own")
+        .default("The Services share `api_vip`, or the nodes' addresses")
+        .embedded().kubernetes().on(SERVERS).example("192.0.2.200-192.0.2.220"),
     variable("kubernetes_dns", Boolean, "Run CoreDNS")
         .default_value("true").embedded().kubernetes().on(SERVERS),
     variable("coredns_image", WORD, "The image of CoreDNS")

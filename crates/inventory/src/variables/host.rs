@@ -22,7 +22,7 @@ pub(super) const SETTINGS: [&str; 5] =
     ["server_config_yaml", "agent_config_yaml", "extra_server_args", "extra_agent_args", CONFIG];
 
 /// The variables that a run reads before its first task, taking one that fails for unset.
-const READ_BY_RUN: [&str; 8] = [
+const READ_BY_RUN: [&str; 9] = [
     "api_endpoint",
     "api_port",
     "api_vip",
@@ -31,6 +31,7 @@ const READ_BY_RUN: [&str; 8] = [
     "loadbalancer_vip",
     "node_ip",
     "server_role",
+    "service_addresses",
 ];
 
 /// A template that hides the value in a lower layer.

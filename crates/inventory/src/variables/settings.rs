@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use k3sup_rs_cluster::checks::requirements::accepts_cgroup_v1;
 use k3sup_rs_cluster::virtual_ip::parse_address;
+use k3sup_rs_core::address_range::AddressRange;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_protocol::layout::Distribution;
 use k3sup_rs_template::{Engine, Vars};
@@ -92,6 +93,7 @@ settings! {
     s3_retention: Option<usize> = "snapshot.s3.retention",
     s3_secret_key: Option<String> = "snapshot.s3.secret_key",
     server_role: Option<String>,
+    service_addresses: Vec<String>,
     service_environment: Map<String, Json>,
     snapshot_name: Option<String> = "snapshot.name",
     snapshot_retention: Option<usize> = "snapshot.retention",
@@ -110,6 +112,8 @@ settings! {
     container_runtime_endpoint: Option<String> = "config.container-runtime-endpoint",
     data_dir: Option<String> = "config.data-dir",
     disable_agent: bool = "config.disable-agent",
+    disable: Vec<String> = "config.disable",
+    disable_network_policy: bool = "config.disable-network-policy",
     etcd_arg: Vec<String> = "config.etcd-arg",
     etcd_s3_retention: Option<usize> = "config.etcd-s3-retention",
     etcd_s3_secret_key: Option<String> = "config.etcd-s3-secret-key",
@@ -162,6 +166,16 @@ impl<'a> NodeSettings<'a> {
     /// Returns the servers' virtual IP address.
     pub fn api_vip_address(self) -> Option<IpAddr> {
         parse_address(&self.api_vip()?)
+    }
+
+    /// Returns the ranges of `service_addresses`.
+    pub fn service_ranges(self) -> Vec<AddressRange> {
+        let lists = self.service_addresses();
+        lists
+            .iter()
+            .flat_map(|list| list.split(','))
+            .filter_map(|text| text.trim().parse().ok())
+            .collect()
     }
 
     /// Returns the load balancers' virtual IP address, without its prefix length.

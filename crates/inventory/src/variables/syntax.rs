@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use k3sup_rs_cluster::snapshots::schedule::{Schedule, check_k3s_schedule};
+use k3sup_rs_core::address_range::AddressRange;
 use k3sup_rs_core::duration;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_protocol::layout::Distribution;
@@ -31,6 +32,7 @@ pub(super) enum Syntax {
     Condition,
     IpAddress,
     VirtualIp,
+    AddressRange,
     Cidr,
     Host,
     ListenAddress,
@@ -72,6 +74,9 @@ impl Syntax {
             }
             Self::IpAddress => "an IP address",
             Self::VirtualIp => "an IP address with an optional prefix length",
+            Self::AddressRange => {
+                "IPv4 addresses, such as `192.0.2.200-192.0.2.220` or `192.0.2.192/28`"
+            }
             Self::Cidr => "a network with a prefix length, such as `10.42.0.0/16`",
             Self::Host | Self::BalancerAddress => "a host name or an IP address",
             Self::ListenAddress => "a host name, an IP address or `*`",
@@ -137,6 +142,7 @@ impl Syntax {
             ),
             Self::IpAddress => host.parse::<IpAddr>().is_ok().then(|| host.to_owned()),
             Self::VirtualIp => address_with_prefix(text),
+            Self::AddressRange => text.parse().ok().as_ref().map(AddressRange::to_string),
             Self::Cidr => address_with_prefix(text).filter(|_| text.contains('/')),
             Self::Host => is_host(host).then(|| host.to_owned()),
             Self::ListenAddress => unchanged(text == "*" || is_host(host)),

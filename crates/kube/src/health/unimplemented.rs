@@ -22,7 +22,14 @@ pub(super) fn is_policy_controller(pod: &Pod) -> bool {
 
 pub(super) fn load_balancers(services: &[Service]) -> Vec<ObjectFault> {
     let pending = services.iter().filter(|service| service.awaits_load_balancer());
-    pending.map(|it| ObjectFault::LoadBalancer(it.metadata.qualified_name())).collect()
+    let fault =
+        |pending: &Service| match (pending.metadata.qualified_name(), pending.address_problem()) {
+            (service, Some(reason)) => {
+                ObjectFault::RefusedAddress { service, reason: reason.to_owned() }
+            }
+            (service, None) => ObjectFault::LoadBalancer(service),
+        };
+    pending.map(fault).collect()
 }
 
 pub(super) async fn claims(

@@ -270,6 +270,7 @@ impl Applier<'_> {
         self.shared.add(desired, &live);
         self.warnings.extend(desired.all_warnings(&warnings));
         self.uids.insert(uid(&applied));
+        super::addons::yield_to_volume(client, &applied).await?;
         if charts::is_chart(&desired.object) {
             let outdated_job = job.filter(|_| live.get("spec") != applied.get("spec"));
             let chart = if desired.has_detached_release(&applied) {

@@ -12,8 +12,8 @@ use super::planning::without_diff;
 use super::pruning::StaleObject;
 use super::references::{Kinds, NextObject, WORKLOADS, backends, next_objects, pod_spec};
 use super::{
-    Desired, ingresses, items, limits, mounts, quotas, readers, sharing, ssh_port, sub_paths,
-    target_ports, text, uid,
+    Desired, addons, ingresses, items, limits, mounts, quotas, readers, sharing, ssh_port,
+    sub_paths, target_ports, text, uid,
 };
 use crate::discovery::{ObjectName, object_path};
 use crate::maintenance::references::{required_keys, required_objects};
@@ -129,6 +129,8 @@ async fn examine(
     warnings.extend(packaged_object(edit.live));
     if (name.group(), name.kind.as_str()) == ("", "Service") {
         *certain_breakage = ssh_port::taken(objects, edit).await?;
+    } else if addons::is_policy(edit.next) && edit.changes("/spec") {
+        *certain_breakage = addons::unenforced_policy(objects).await?;
     } else {
         *certain_breakage = limits::unusable_limit(edit);
     }

@@ -4,6 +4,7 @@
 //! are ever deleted, and never one whose deletion would destroy other data.
 
 mod account;
+mod addons;
 pub(crate) mod applying;
 mod chart_settings;
 pub(crate) mod charts;

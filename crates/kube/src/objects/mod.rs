@@ -10,11 +10,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use k3sup_rs_core::object_ref::ObjectRef;
-use k3sup_rs_protocol::health::NodeState;
+use k3sup_rs_protocol::health::{NodeState, PolicyEnforcement};
 use serde::Deserialize;
 
 pub(crate) use self::controllers::{Controller, Event, Job, Lease, LeaseSpec};
 pub(crate) use self::extensions::{ApiService, Webhook, WebhookConfiguration};
+pub use self::services::ADDRESS_CONDITION;
 pub(crate) use self::services::{EndpointSlice, Endpoints, Service, ServicePort, TargetPort};
 pub(crate) use self::storage::{Claim, PersistentVolume, StorageClass};
 
@@ -55,8 +56,7 @@ pub(crate) fn age(timestamp: Option<&str>) -> Duration {
 pub struct Metadata {
     /// The name.
     pub name: String,
-    /// The version of the object, from which a watch can resume.
-    pub resource_version: String,
+    pub(crate) resource_version: String,
     pub(crate) namespace: String,
     pub(crate) uid: String,
     pub(crate) generation: u64,
@@ -226,7 +226,13 @@ impl Node {
             state.flannel_network.clone_from(&self.spec.pod_cidr);
             state.registered_at.clone_from(&self.metadata.creation_timestamp);
         }
+        state.policies = self.policy_enforcement();
         state
+    }
+
+    pub(crate) fn policy_enforcement(&self) -> PolicyEnforcement {
+        let text = self.metadata.annotations.get(PolicyEnforcement::ANNOTATION);
+        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 
     /// Returns the node's amount of `resource`, in CPUs or bytes.
@@ -602,9 +608,9 @@ impl NodeSelector {
 }
 
 /// A label selector, or one term of a node selector.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct Selector {
+pub struct Selector {
     #[serde(rename = "matchLabels")]
     labels: Labels,
     #[serde(rename = "matchExpressions")]
@@ -613,7 +619,7 @@ pub(crate) struct Selector {
     fields: Vec<Requirement>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 struct Requirement {
     key: String,
@@ -622,7 +628,8 @@ struct Requirement {
 }
 
 impl Selector {
-    pub(crate) fn matches(&self, labels: &Labels) -> bool {
+    /// Returns whether it selects an object with `labels`.
+    pub fn matches(&self, labels: &Labels) -> bool {
         has_labels(labels, &self.labels)
             && self.expressions.iter().all(|required| required.accepts(labels.get(&required.key)))
     }

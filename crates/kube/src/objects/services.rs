@@ -6,7 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use serde::Deserialize;
 
 use super::controllers::InvolvedObject;
-use super::{Address, Labels, Metadata, Object, Pod, has_labels};
+use super::{Address, Condition, Labels, Metadata, Object, Pod, condition, has_labels};
+
+/// The condition in which the built-in node says which addresses a Service has, or why it has none.
+pub const ADDRESS_CONDITION: &str = "k3sup-rs/LoadBalancer";
 
 pub(crate) type Service = Object<ServiceSpec, ServiceStatus>;
 
@@ -73,6 +76,7 @@ impl fmt::Display for TargetPort {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct ServiceStatus {
     load_balancer: LoadBalancerStatus,
+    conditions: Vec<Condition>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -124,6 +128,12 @@ impl Service {
     pub(crate) fn uses_node_address(&self, address: &str) -> bool {
         self.spec.kind == "NodePort"
             || self.status.load_balancer.ingress.iter().any(|ingress| ingress.ip == address)
+    }
+
+    /// Returns why the built-in node gives it no external address.
+    pub(crate) fn address_problem(&self) -> Option<&str> {
+        let refusal = condition(&self.status.conditions, ADDRESS_CONDITION);
+        refusal.filter(|refusal| refusal.status == "False").map(|refusal| refusal.message.as_str())
     }
 
     /// Returns whether it asks for an external address, and has none.

@@ -36,3 +36,18 @@ pub(crate) struct StorageClass {
     pub(crate) metadata: Metadata,
     pub(crate) volume_binding_mode: String,
 }
+
+impl StorageClass {
+    /// Returns whether the built-in node has created it.
+    pub(crate) fn is_built_in(&self) -> bool {
+        self.metadata
+            .labels
+            .get("app.kubernetes.io/managed-by")
+            .is_some_and(|it| it == "k3sup-rs-node")
+    }
+
+    pub(crate) fn is_default(&self) -> bool {
+        let value = self.metadata.annotations.get("storageclass.kubernetes.io/is-default-class");
+        value.is_some_and(|value| value == "true")
+    }
+}

@@ -275,6 +275,8 @@ impl<'a> Situation<'a> {
             RolloutState::Degraded(format!(
                 "selects no pod, not even those of {workload}; check its `selector`"
             ))
+        } else if let Some(problem) = service.address_problem() {
+            RolloutState::Degraded(format!("has no external address: {problem}"))
         } else if serves && service.awaits_load_balancer() {
             RolloutState::Degraded(
                 "has no external address yet; it needs a load balancer that has its ports or an address free, such as K3s's ServiceLB or MetalLB".to_owned(),

@@ -11,7 +11,8 @@ mod workloads;
 pub use aspect::Aspect;
 pub use claims::{DeletedClaim, TakenVolume};
 pub use objects::{
-    ClusterObjects, DnsPod, DnsState, HostPort, NodeState, ObjectFault, StartFailureCause,
+    ClusterObjects, DnsPod, DnsState, HostPort, NodeState, ObjectFault, PolicyEnforcement,
+    StartFailureCause,
 };
 pub use probes::{HealthProbe, HealthProbeResult};
 pub use rollouts::{Applications, Rollout, RolloutState, StalePod};

@@ -31,6 +31,30 @@ pub struct NodeState {
     /// The time of its registration, if it has a `flannel_network`.
     #[serde(default)]
     pub registered_at: Option<String>,
+    /// What a built-in node does about network policies.
+    #[serde(default)]
+    pub policies: PolicyEnforcement,
+}
+
+/// Whether a built-in node enforces network policies.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PolicyEnforcement {
+    /// It is not meant to.
+    #[default]
+    Off,
+    /// It does, or would if there were any.
+    Enforced,
+    /// It cannot, for this reason.
+    Failed(String),
+}
+
+impl PolicyEnforcement {
+    /// The annotation in which a Node has this as JSON.
+    pub const ANNOTATION: &str = "k3sup-rs/network-policies";
+
+    /// The advice for a node that has [failed](Self::Failed).
+    pub const REMEDY: &str = "give that host the package nftables and a kernel with nf_tables";
 }
 
 /// A summary of the Kubernetes objects that show a cluster's health.
@@ -163,6 +187,13 @@ pub enum ObjectFault {
     Claim(String),
     /// Nothing has given this `LoadBalancer` Service an address.
     LoadBalancer(String),
+    /// The built-in node gives a Service no address.
+    RefusedAddress {
+        /// The Service.
+        service: String,
+        /// The cause, and the remedy.
+        reason: String,
+    },
     /// The endpoints of this Service differ from its ready pods.
     Endpoints(String),
     /// A claim lacks the volume that an earlier claim of its name has left.

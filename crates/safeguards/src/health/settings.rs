@@ -70,12 +70,12 @@ fn health_settings(run: &Run<'_>, server: &HostRun) -> HealthSettings {
             .into_iter()
             .filter_map(|key| node_setting(run, server, key))
             .any(|arguments| arguments.contains("leader-elect=false")),
+        disables_policies: is_switched_on(run, server, "disable-network-policy"),
         ..HealthSettings::default()
     };
     match run.fleet.distribution {
         Distribution::K3s => {
             settings.has_custom_network = is_none("flannel-backend");
-            settings.enforces_policies = !is_switched_on(run, server, "disable-network-policy");
         }
         Distribution::Embedded => {
             settings.has_custom_network =

@@ -6,6 +6,8 @@
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_kube::json::{items, text};
+use k3sup_rs_kube::objects::ADDRESS_CONDITION;
 
 use super::{Intent, Observation, Verdict, notice};
 
@@ -102,7 +104,13 @@ pub(super) fn are_unused(intent: &Intent, observation: &Observation<'_, '_>) -> 
         let serving: Vec<&str> = serving.map(|workload| workload.name.as_str()).collect();
         let has_ingresses =
             !observation.objects("/apis/networking.k8s.io/v1/ingresses?limit=1")?.is_empty();
-        leaving.retain(|component| component.is_needed(&serving, has_ingresses));
+        // The built-in node's load balancer has no pods, and hands its Services over as soon as a replacement runs.
+        let has_addresses =
+            leaving.contains(&Component::ServiceLb) && has_given_addresses(observation)?;
+        leaving.retain(|component| {
+            component.is_needed(&serving, has_ingresses)
+                || (has_addresses && *component == Component::ServiceLb)
+        });
     }
     if leaving.is_empty() {
         return Ok(problems);
@@ -118,6 +126,12 @@ pub(super) fn are_unused(intent: &Intent, observation: &Observation<'_, '_>) -> 
         .when("you have another replacement, or accept the interruption");
     problems.push(Problem::new(message, keep).or(accept).nothing_changed());
     Ok(problems)
+}
+
+fn has_given_addresses(observation: &Observation<'_, '_>) -> Result<bool, ReadError> {
+    let services = observation.objects("/api/v1/services")?;
+    let mut conditions = services.iter().flat_map(|service| items(service, "/status/conditions"));
+    Ok(conditions.any(|it| text(it, "/type") == ADDRESS_CONDITION && text(it, "/status") == "True"))
 }
 
 fn has_local_claims(observation: &Observation<'_, '_>) -> Result<bool, ReadError> {

@@ -13,10 +13,12 @@ mod eviction;
 mod intent;
 mod judge;
 mod kubelet;
+mod network_policies;
 mod node_changes;
 mod observation;
 mod packaged_edits;
 mod server_roles;
+mod service_addresses;
 mod settings;
 mod start_files;
 mod state;
@@ -39,6 +41,8 @@ pub(crate) const INVENTORY: &[Rule] = &[
     Rule::new("the disk of the snapshots", disks::snapshot_directory),
     Rule::new("the roles of the servers", server_roles::keep_components),
     Rule::new("the files that override settings", settings::take_effect),
+    Rule::new("the addresses for Services", service_addresses::are_usable),
+    Rule::new("the network policies", network_policies::start_to_apply),
     Rule::waivable("the port of the servers", settings::server_port),
     Rule::waivable("the range of the node ports", settings::node_port_range),
     Rule::waivable("the annotations of the nodes", settings::annotations),

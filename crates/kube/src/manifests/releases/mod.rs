@@ -176,6 +176,7 @@ impl<'a> Releases<'a> {
         {
             return Err(ApiError::other(problem));
         }
+        super::addons::check_policies(self.client, new.as_deref().unwrap_or_default()).await?;
         if next.is_upgrade() {
             let new = new?;
             self.check_upgrade(&name, (&next.old_objects, &new), staying).await?;

@@ -14,6 +14,7 @@ use super::removal::counterpart;
 use super::revision::NextRevision;
 use super::{LEDGER, Releases, check_state, name_of};
 use crate::discovery::ObjectName;
+use crate::manifests::addons;
 use crate::manifests::display::sides;
 use crate::manifests::planning::without_diff;
 use crate::manifests::pruning::StaleObject;
@@ -138,6 +139,7 @@ impl Releases<'_> {
             }
         };
         next.check_hooks().await?;
+        addons::check_policies(self.client, &new).await?;
         let is_plain =
             !next.is_upgrade() && !next.has_hooks_with_data() && !new.iter().any(needs_node_port);
         let old = next.old_objects;

@@ -14,6 +14,9 @@ use super::schema::{KUBERNETES_DIR, kubernetes_flags};
 const COMPONENTS: [&str; 5] =
     ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy"];
 
+/// K3s's names of the add-ons that `--disable` turns off. The node lacks the last two anyway.
+const ADDONS: [&str; 4] = ["local-storage", "servicelb", "traefik", "metrics-server"];
+
 /// The longest prefix of the pod network, which leaves room for one node's `/24`.
 const CLUSTER_PREFIX_MAX: u8 = 24;
 
@@ -30,6 +33,11 @@ pub struct KubernetesConfig {
     pub(crate) runs_kube_proxy: bool,
     /// Whether the node sets up the pod network. Otherwise the user installs a CNI plugin.
     pub(crate) has_bridge: bool,
+    pub(crate) enforces_policies: bool,
+    pub(crate) provides_volumes: bool,
+    pub(crate) provides_addresses: bool,
+    /// The directory of new local volumes.
+    pub(crate) storage_dir: PathBuf,
     /// The socket of the user's own container runtime. Without one, the node runs containerd.
     pub runtime_endpoint: Option<String>,
     pub(crate) pause_image: Option<String>,
@@ -78,6 +86,18 @@ impl KubernetesConfig {
                 );
             }
         }
+        let disabled = reader.list("disable");
+        if let Some(name) = disabled.iter().find(|name| !ADDONS.contains(&name.as_str())) {
+            let hint = if name == "coredns" { "; set `kubernetes_dns: false` instead" } else { "" };
+            reader.refuse(
+                "disable",
+                &format!("takes local-storage or servicelb, not `{name}`{hint}"),
+            );
+        }
+        let storage_dir = reader.path("default-local-storage-path");
+        if storage_dir.as_ref().is_some_and(|path| path.is_relative()) {
+            reader.refuse("default-local-storage-path", "must be an absolute path");
+        }
         let arguments = |name: &'static str| (name, reader.list(&format!("{name}-arg")));
         Some(Self {
             dir,
@@ -89,6 +109,10 @@ impl KubernetesConfig {
             runs_pods: !reader.switch("disable-agent"),
             runs_kube_proxy: !reader.switch("disable-kube-proxy"),
             has_bridge: cni.is_none_or(|cni| cni == "bridge"),
+            enforces_policies: !reader.switch("disable-network-policy"),
+            provides_volumes: disabled.iter().all(|name| name != "local-storage"),
+            provides_addresses: disabled.iter().all(|name| name != "servicelb"),
+            storage_dir: storage_dir.unwrap_or_else(|| reader.data_dir().join("storage")),
             runtime_endpoint,
             pause_image: reader.string("pause-image"),
             registries: reader.path("private-registry"),

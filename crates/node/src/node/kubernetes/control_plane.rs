@@ -15,7 +15,7 @@ use super::arguments::{Arguments, local_endpoint};
 use super::credentials::{ComponentFiles, client_leaf, serving_leaf};
 use super::health::Health;
 use super::process::{CHECK_TIMEOUT, Component, HealthCheck};
-use super::{ClusterKeys, Kubernetes, cross_certificates, http_proxy, kubelet_ca};
+use super::{ClusterKeys, Kubernetes, addons, cross_certificates, http_proxy, kubelet_ca};
 use crate::node::config::{KubernetesConfig, ServerConfig};
 use crate::node::context::ServerContext;
 use crate::node::http::Connector;
@@ -68,6 +68,7 @@ pub(super) async fn run(
     kubernetes.set_keys(Arc::clone(&keys));
     kubernetes.loaded_keys_id.lock().clone_from(&keys.id);
 
+    let settings = addons::settings(&server.node).inspect_err(|_| health.count_local_failure())?;
     let plane = ControlPlane::prepare(&kubernetes.config, server, context, &keys)?;
     let api_server = plane.api_server()?;
     let controllers = [plane.controller_manager()?, plane.scheduler()?];
@@ -89,11 +90,14 @@ pub(super) async fn run(
             tokio::time::sleep(QUORUM_POLL_INTERVAL).await;
         }
     };
-    let (admin, kubelet_cas) = (plane.files.path("admin.kubeconfig"), keys.kubelet_ca.bundle());
+    let (admin, kubelet_cas) = (plane.files.client("admin"), keys.kubelet_ca.bundle());
+    let addons =
+        addons::lead(settings.as_ref(), (&kubernetes.config, server), context, &admin, health);
     tokio::select! {
         // The leading scheduler releases its Lease when it stops, and tries that for five seconds.
         () = api_server.supervise_with(&controllers, health, stop) => Ok(()),
         () = kubelet_ca::maintain(&admin, &kubelet_cas, health) => Ok(()),
+        () = Box::pin(addons) => Ok(()),
         result = route => result,
         result = watch_store => result,
     }

@@ -8,6 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use k3sup_rs_core::pki::tree::{NODE_GROUP, NODE_PREFIX};
 use k3sup_rs_core::pki::{Authority, CertificatePurpose, KeyPairPem, LeafSpec, PkiError, files};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_kube::{Client, LocalTransport};
+use k3sup_rs_protocol::KubernetesApi;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -112,6 +114,12 @@ impl ComponentFiles {
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.0.join(name)
+    }
+
+    /// Returns a client with the kubeconfig that was written under `name`.
+    pub(super) fn client(&self, name: &str) -> Client {
+        let kubeconfig = self.path(&format!("{name}.kubeconfig")).to_string_lossy().into_owned();
+        Client::new(LocalTransport::open(&KubernetesApi { kubeconfig, k3s: None }))
     }
 
     /// Writes a file, and returns its path.

@@ -13,7 +13,7 @@ use super::health::Health;
 
 /// The runtime writes these files without syncing them. An older containerd, such as Debian 12's, cannot remove a
 /// sandbox whose file it cannot parse (containernetworking/cni#1055).
-const CNI_RESULTS: &str = "/var/lib/cni/results";
+const CNI_RESULTS: &str = k3sup_rs_addons::policy::RESULTS;
 
 /// The directory in containerd's root that takes the former contents. It is inside, because the root may be a disk.
 const DISCARDED: &str = "damaged";

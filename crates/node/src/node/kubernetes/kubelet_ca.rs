@@ -1,10 +1,9 @@
 //! Publishes the CAs of the kubelets' serving certificates, for clients such as metrics-server.
 
-use std::path::Path;
 use std::time::Duration;
 
-use k3sup_rs_kube::{Client, LocalTransport};
-use k3sup_rs_protocol::{ApiError, ApiVerb, KubernetesApi};
+use k3sup_rs_kube::Client;
+use k3sup_rs_protocol::{ApiError, ApiVerb};
 use serde_json::{Value as Json, json};
 
 use super::control_plane::API_SERVER;
@@ -24,12 +23,11 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps `bundle` published, and never ends. It replaces another bundle only once, because the
 /// server that started last has the newest keys.
-pub(super) async fn maintain(kubeconfig: &Path, bundle: &str, health: &Health) {
-    let api = KubernetesApi { kubeconfig: kubeconfig.to_string_lossy().into_owned(), k3s: None };
+pub(super) async fn maintain(client: &Client, bundle: &str, health: &Health) {
     let (mut is_published, mut delay) = (false, FIRST_RETRY_DELAY);
     loop {
         health.wait_until(API_SERVER, true).await;
-        match publish(&Client::new(LocalTransport::open(&api)), bundle, !is_published).await {
+        match publish(client, bundle, !is_published).await {
             Ok(()) => (is_published, delay) = (true, REPAIR_INTERVAL),
             Err(error) if delay == REPAIR_INTERVAL => {
                 tracing::warn!("cannot publish the ConfigMap kube-system/{NAME}: {error}");

@@ -7,6 +7,7 @@
 //! Everything below `<data-dir>/kubernetes` is written anew at each start, including the
 //! certificates. When the node's own certificates or CAs change, the components start over.
 
+mod addons;
 mod api_proxy;
 mod arguments;
 mod cluster_keys;
@@ -130,9 +131,9 @@ impl Kubernetes {
             let (node, access) = (node.clone(), Arc::clone(&access));
             Box::pin(async move {
                 let count = |_: &String| health.count_local_failure();
-                kubernetes.read_version("kubelet").await.inspect_err(count)?;
+                let version = kubernetes.read_version("kubelet").await.inspect_err(count)?;
                 let Some(access) = stop.run_until_cancelled(access()).await else { return Ok(()) };
-                Box::pin(worker::run(&kubernetes.config, &node, &access?, &health, &stop))
+                Box::pin(worker::run(&kubernetes.config, &node, &version, &access?, &health, &stop))
                     .await
                     .inspect_err(count)
             })
@@ -176,7 +177,7 @@ impl Kubernetes {
     }
 
     /// Runs `program` to learn the release's version, which also shows that it can run.
-    async fn read_version(&self, program: &str) -> Result<(), String> {
+    async fn read_version(&self, program: &str) -> Result<String, String> {
         if self.version.lock().is_empty() {
             let output = process::output(&self.config.dir.join(program), &["--version"]).await?;
             output
@@ -185,7 +186,7 @@ impl Kubernetes {
                 .unwrap_or_default()
                 .clone_into(&mut self.version.lock());
         }
-        Ok(())
+        Ok(self.version.lock().clone())
     }
 
     /// Sets the keys with which the certificates of workers are issued.

@@ -10,12 +10,10 @@ use std::time::Duration;
 use std::{fs, io};
 
 use ipnet::Ipv4Net;
+use k3sup_rs_addons::policy::{BRIDGE, RESERVATIONS};
 
 use super::cri;
 use super::packet_filter::HostPortRule;
-use super::routes::BRIDGE;
-
-const DIRECTORY: &str = "/var/lib/cni/networks/k3sup";
 
 const INTERVAL: Duration = Duration::from_secs(20);
 
@@ -56,7 +54,7 @@ pub(super) async fn maintain(runtime_socket: &Path) {
         // The runtime has its own health check, and another CNI plugin has no such directory.
         let current = search(runtime_socket).await.unwrap_or_default();
         if let Err(error) = current.intersection(&previous).try_for_each(Reservation::release) {
-            tracing::warn!("cannot release an address in {DIRECTORY}: {error}");
+            tracing::warn!("cannot release an address in {RESERVATIONS}: {error}");
         }
         previous = current;
         if let Err(error) = release_host_ports(runtime_socket).await {
@@ -73,7 +71,7 @@ async fn release_host_ports(runtime_socket: &Path) -> io::Result<()> {
         return Ok(());
     }
     let mut present = cri::ready_sandbox_ids(runtime_socket, &[]).await?;
-    present.extend(read_all(Path::new(DIRECTORY))?.into_iter().map(|it| it.sandbox));
+    present.extend(read_all(Path::new(RESERVATIONS))?.into_iter().map(|it| it.sandbox));
     rules.retain(|rule| !present.contains(&rule.sandbox));
     for rule in rules {
         match rule.delete().await {
@@ -90,7 +88,8 @@ pub(super) async fn restart_pods_outside(
     runtime_socket: &Path,
     network: Ipv4Net,
 ) -> io::Result<()> {
-    let outside = read_all(Path::new(DIRECTORY))?.into_iter().filter(|it| it.is_outside(network));
+    let outside =
+        read_all(Path::new(RESERVATIONS))?.into_iter().filter(|it| it.is_outside(network));
     let mut ids: Vec<String> = outside.map(|it| it.sandbox).collect();
     if !ids.is_empty() {
         let ready = cri::ready_sandbox_ids(runtime_socket, &[]).await?;
@@ -104,7 +103,7 @@ pub(super) async fn restart_pods_outside(
 }
 
 async fn search(runtime_socket: &Path) -> io::Result<BTreeSet<Reservation>> {
-    let reservations = read_all(Path::new(DIRECTORY))?;
+    let reservations = read_all(Path::new(RESERVATIONS))?;
     let sandboxes = cri::sandbox_ids(runtime_socket).await?;
     let ports = fs::read_dir(format!("/sys/class/net/{BRIDGE}/brif"))?.count();
     Ok(unused(reservations, &sandboxes, ports))

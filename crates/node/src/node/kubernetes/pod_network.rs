@@ -2,14 +2,15 @@
 //!
 //! With `cni: none`, the user's own plugin does this, and the node only watches its registration.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use ipnet::Ipv4Net;
+use k3sup_rs_addons::nodes::{NODES, Node};
+use k3sup_rs_addons::policy::BRIDGE;
 use k3sup_rs_kube::Client;
-use k3sup_rs_kube::objects::Node;
-use serde::Deserialize;
+use k3sup_rs_kube::mirror::Mirror;
 use serde_json::json;
 use tokio::sync::watch;
 
@@ -17,7 +18,7 @@ use super::credentials::ComponentFiles;
 use super::health::Health;
 use super::packet_filter::{self, REPAIR_INTERVAL};
 use super::process::output;
-use super::routes::{self, BRIDGE, Topology};
+use super::routes::{self, Topology};
 use super::worker::{KUBELET, runtime_socket};
 use super::{containerd, pod_addresses};
 use crate::node::config::{ClusterNetwork, KubernetesConfig, NodeConfig};
@@ -35,8 +36,8 @@ const PLUGIN_DIRS: [&str; 3] = ["/usr/lib/cni", "/usr/libexec/cni", SHARED_PLUGI
 
 const BRIDGE_FILTER: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 
-/// The length of one watch in seconds, and thus the longest delay before a new node gets its route.
-const WATCH_SECONDS: u32 = 2;
+/// The interval at which a missing registration is checked.
+const REGISTRATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time for which a healthy kubelet's Node may be missing. A kubelet registers only when it starts.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(45);
@@ -140,29 +141,29 @@ impl PodNetwork {
         health: &Health,
         topology: &watch::Sender<Topology>,
     ) -> String {
-        let (mut nodes, mut last_seen) = (NodeWatch::default(), Instant::now());
+        let (mut nodes, mut last_seen) = (Mirror::<Node>::new(client, NODES), Instant::now());
         loop {
-            let seconds = if health.is_healthy(NAME) { WATCH_SECONDS } else { 1 };
-            let result = nodes.advance(client, seconds).await;
-            let is_registered = nodes.topology.contains_key(&self.name);
-            if *topology.borrow() != nodes.topology {
-                topology.send_replace(nodes.topology.clone());
+            let _ = tokio::time::timeout(REGISTRATION_CHECK_INTERVAL, nodes.changed()).await;
+            let known = nodes.objects().into_iter().flatten();
+            let current: Topology = known
+                .map(|(key, node)| (key.name.clone(), (node.pod_network(), node.address())))
+                .collect();
+            let (is_registered, error) = (current.contains_key(&self.name), nodes.error());
+            if *topology.borrow() != current {
+                topology.send_replace(current);
             }
-            health.set_condition(REGISTERED, is_registered && result.is_ok());
+            health.set_condition(REGISTERED, is_registered && error.is_none());
             if !is_registered {
-                let reason = result.as_ref().err().map(|it| format!("cannot list the nodes: {it}"));
+                let reason = error.map(|error| format!("cannot list the nodes: {error}"));
                 health.set(NAME, Err(reason.unwrap_or_else(|| NOT_REGISTERED.to_owned())));
             }
-            if is_registered || result.is_err() || !health.is_healthy(KUBELET) {
+            if is_registered || error.is_some() || !health.is_healthy(KUBELET) {
                 last_seen = Instant::now();
             } else if last_seen.elapsed() > REGISTRATION_TIMEOUT {
                 return format!(
                     "the cluster has no Node {}; the kubelet is restarted to register it",
                     self.name
                 );
-            }
-            if result.is_err() {
-                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -208,62 +209,6 @@ async fn enable_forwarding() -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-/// The cluster's nodes, kept current with short watches.
-#[derive(Default)]
-struct NodeWatch {
-    topology: Topology,
-    /// The version from which to watch, or `None` if the nodes must be listed.
-    version: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct NodeList {
-    metadata: k3sup_rs_kube::objects::Metadata,
-    items: Vec<Node>,
-}
-
-#[derive(Deserialize)]
-struct NodeEvent {
-    #[serde(rename = "type")]
-    kind: String,
-    object: Node,
-}
-
-impl NodeWatch {
-    async fn advance(&mut self, client: &Client, seconds: u32) -> Result<(), String> {
-        let Some(mut version) = self.version.take() else {
-            let list: NodeList =
-                client.get("/api/v1/nodes").await.map_err(|error| error.to_string())?;
-            self.topology = list.items.iter().map(topology_entry).collect();
-            self.version = Some(list.metadata.resource_version);
-            return Ok(());
-        };
-        let path = format!(
-            "/api/v1/nodes?watch=1&allowWatchBookmarks=true&timeoutSeconds={seconds}&resourceVersion={version}"
-        );
-        for line in client.text(&path).await.map_err(|error| error.to_string())?.lines() {
-            // An error, such as an expired version, is not a Node. The next call then lists them.
-            let NodeEvent { kind, object } =
-                serde_json::from_str(line).map_err(|_| "the watch has ended".to_owned())?;
-            match kind.as_str() {
-                "ADDED" | "MODIFIED" => self.topology.extend([topology_entry(&object)]),
-                "DELETED" => drop(self.topology.remove(&object.metadata.name)),
-                _ => {}
-            }
-            version = object.metadata.resource_version;
-        }
-        self.version = Some(version);
-        Ok(())
-    }
-}
-
-fn topology_entry(node: &Node) -> (String, (Option<Ipv4Net>, Option<Ipv4Addr>)) {
-    (
-        node.metadata.name.clone(),
-        (node.spec.pod_cidr.parse().ok(), node.internal_ip().and_then(|ip| ip.parse().ok())),
-    )
 }
 
 fn bridge_config(network: Ipv4Net, mtu: u32) -> String {

@@ -5,13 +5,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 use ipnet::Ipv4Net;
+use k3sup_rs_addons::policy::BRIDGE;
 
 use super::process::output;
 
 /// The protocol number that marks the node's routes, also in `killall.sh.j2`. iproute2 has no name for it.
 const PROTOCOL: &str = "75";
-
-pub(super) const BRIDGE: &str = "cni0";
 
 /// The pod network and the address of each node, as far as they are known.
 pub(super) type Topology = BTreeMap<String, (Option<Ipv4Net>, Option<Ipv4Addr>)>;

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use futures::future::join_all;
+use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_core::pki::KeyPairPem;
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_kube::{Client, LocalTransport};
-use k3sup_rs_protocol::KubernetesApi;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use super::addons::{self, WorkerAddons};
 use super::arguments::{Arguments, local_endpoint};
 use super::containerd::{self, Containerd};
 use super::control_plane::supervisor_endpoint;
@@ -41,6 +41,7 @@ pub(crate) struct WorkerAccess {
     certificates: WorkerCertificates,
     /// The private key of all certificates.
     key: Secret,
+    is_server: bool,
 }
 
 impl WorkerAccess {
@@ -50,7 +51,7 @@ impl WorkerAccess {
         certificates: WorkerCertificates,
         key: Secret,
     ) -> Self {
-        Self { endpoint: local_endpoint(balancer), certificates, key }
+        Self { endpoint: local_endpoint(balancer), certificates, key, is_server: false }
     }
 
     pub(super) async fn of_server(
@@ -61,7 +62,7 @@ impl WorkerAccess {
         let (request, key) = WorkerRequest::generate(&server.node)?;
         let certificates =
             kubernetes.issue_worker_certificates(context, &server.node.name, &request).await?;
-        Ok(Self { endpoint: supervisor_endpoint(server), certificates, key })
+        Ok(Self { endpoint: supervisor_endpoint(server), certificates, key, is_server: true })
     }
 
     fn pair(&self, certificate: &str) -> KeyPairPem {
@@ -73,6 +74,7 @@ impl WorkerAccess {
 pub(super) async fn run(
     config: &KubernetesConfig,
     node: &NodeConfig,
+    version: &str,
     access: &WorkerAccess,
     health: &Health,
     stop: &CancellationToken,
@@ -93,6 +95,7 @@ pub(super) async fn run(
     kubeconfig(KUBELET, &certificates.kubelet_client)?;
     let proxy_kubeconfig = kubeconfig(KUBE_PROXY, &certificates.kube_proxy)?;
     let network = PodNetwork::prepare(config, node, &certificates.network, &files).await?;
+    let addons = WorkerAddons::prepare(config, node).await?;
     let containerd = match &config.runtime_endpoint {
         Some(_) => None,
         None => Some(Containerd::prepare(config, node, &files, &network).await?),
@@ -106,7 +109,7 @@ pub(super) async fn run(
     let custom = Arguments::default().customized(config, KUBELET);
     let kubelet_root = custom.get("root-dir").unwrap_or("/var/lib/kubelet");
     damaged_files::remove_checkpoints(Path::new(kubelet_root));
-    let mut components = vec![kubelet(config, node, access, &files, &resolver.path)?];
+    let mut components = vec![kubelet(config, node, version, access, &files, &resolver.path)?];
     components.extend(
         config.runs_kube_proxy.then(|| kube_proxy(config, node, access, &proxy_kubeconfig)),
     );
@@ -114,14 +117,13 @@ pub(super) async fn run(
     let names = containerd.iter().flat_map(|_| [containerd::NAME, images::NAME]);
     health.expect(
         names
-            .chain([KUBELET, pod_network::NAME])
+            .chain([KUBELET, pod_network::NAME, addons::POLICIES])
             .chain(config.runs_kube_proxy.then_some(KUBE_PROXY)),
     );
 
     // Only kube-proxy's role may list all nodes.
-    let api =
-        KubernetesApi { kubeconfig: proxy_kubeconfig.to_string_lossy().into_owned(), k3s: None };
-    let client = Client::new(LocalTransport::open(&api));
+    let (client, own_client) = (files.client(KUBE_PROXY), files.client(KUBELET));
+    let addons = Box::pin(addons.run((config, node), access.is_server, &own_client, health));
     let (stop, stop_runtime) = (stop.child_token(), CancellationToken::new());
     let maintain_runtime = async {
         match &containerd {
@@ -140,6 +142,7 @@ pub(super) async fn run(
             () = resolver.maintain(health, containerd.as_ref().map(|it| it.root.as_path())) => None,
             () = packet_filter::watch_service_rules(health) => None,
             () = pod_addresses::maintain(Path::new(runtime_socket(config))) => None,
+            () = addons => None,
             () = stop.cancelled() => None,
         };
         stop.cancel();
@@ -180,6 +183,7 @@ pub(super) fn runtime_socket(config: &KubernetesConfig) -> &str {
 fn kubelet(
     config: &KubernetesConfig,
     node: &NodeConfig,
+    version: &str,
     access: &WorkerAccess,
     files: &ComponentFiles,
     resolv_conf: &Path,
@@ -222,6 +226,12 @@ fn kubelet(
         if !values.is_empty() {
             arguments = arguments.with(name, values.join(","));
         }
+    }
+    // Otherwise cAdvisor asks Docker's containerd, and its metrics name no container. 1.37 has dropped the flag.
+    if config.runtime_endpoint.is_none()
+        && Version::parse(version).is_some_and(|it| it.major_minor() < (1, 37))
+    {
+        arguments = arguments.with("containerd", containerd::SOCKET);
     }
     let drop_ins = node.data_dir.join(kubelet_drop_ins::DIRECTORY);
     if drop_ins.is_dir() {
