@@ -45,7 +45,9 @@
   # If the path is a link, only these entries of its target are removed.
   loop:
     - path: "{{ layout.data_dir }}"
-      entries: [server, agent, agent-removed-*, kubernetes, storage, addons.json, node-password, node-args.json, k3sup-pod-check, k3sup-after-hook]
+      entries: >-
+        {{ ['server', 'agent', 'agent-removed-*', 'kubernetes', 'addons.json', 'node-password', 'node-args.json', 'k3sup-pod-check', 'k3sup-after-hook']
+        + ([] if k3sup_kept_paths is defined else ['storage/pvc-*']) }}
     - path: "{{ layout.config_dir }}"
       entries: [config.yaml, config.yaml.d, token, agent-token, k3sup.yaml, registries.yaml]
     - path: "{{ layout.bin_dir | dirname }}/lib/k3sup"

@@ -123,7 +123,7 @@ fn invalid_keys_are_refused_with_their_line() {
 
 #[test]
 fn all_findings_are_reported_without_secrets() {
-    let text = "token: hunter2\nfoo: 1\ndisable: [traefik]\n";
+    let text = "token: hunter2\nfoo: 1\nflannel-backend: none\n";
     let error = merged(Some(text), &[("1.yaml", "bar: hunter2")], &[], &[]).unwrap_err();
     assert_eq!(error.0.len(), 3, "{error}");
     assert!(!error.to_string().contains("hunter2"));
@@ -153,6 +153,7 @@ fn defaults_are_k3s_ones() {
 fn invalid_values_are_reported_with_their_origin() {
     let cases = [
         ("server: http://x:1", "only https:// URLs are supported, invalid scheme: http://x:1"),
+        ("kubernetes-dir: /k\ndisable: [coredns]", "set `kubernetes_dns: false` instead"),
         ("server: https://u:p@x:1", "invalid server URL"),
         ("https-listen-port: 70000", ":3:20: --https-listen-port must be a port from 1 to 65535"),
         ("bind-address: here", "--bind-address must be an IP address"),
