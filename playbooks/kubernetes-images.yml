@@ -14,6 +14,12 @@
     mode: "0600"
   loop: "{{ kubernetes_source.images }}"
   tags: [images]
+  register: k3sup_archives
+# Later steps compare the node with how it was, and that must not be a moment of the import.
+- name: Wait for the import
+  ready:
+    timeout: "{{ k3sup_timeout('ready') }}"
+  when: k3sup_archives is changed and k3sup_node.ready and not run.past_fence and not ansible_check_mode
 # Archives that were put there in another way are not on this list, and stay.
 - name: Read the list of copied image archives
   slurp:

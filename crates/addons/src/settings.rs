@@ -18,6 +18,8 @@ pub struct Settings {
     pub network_policies: bool,
     /// The address that Services share instead of those of the nodes.
     pub virtual_ip: Option<Ipv4Addr>,
+    /// Whether a kube-proxy runs in IPVS mode, in which its host claims every address of a Service as its own.
+    pub has_ipvs: bool,
     /// The addresses from which each Service gets its own.
     pub service_addresses: Vec<AddressRange>,
 }
@@ -49,6 +51,7 @@ mod tests {
         let expected = Settings {
             network_policies: true,
             virtual_ip: Some(Ipv4Addr::new(192, 0, 2, 10)),
+            has_ipvs: false,
             service_addresses: vec!["192.0.2.200-192.0.2.220".parse().unwrap()],
         };
         assert_eq!(read_with(include_str!("fixtures/addons.json")).unwrap(), Some(expected));

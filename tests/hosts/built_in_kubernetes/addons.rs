@@ -43,22 +43,33 @@ fn an_ordinary_application_outlasts_a_power_cut_and_the_loss_of_all_hosts() {
 #[test]
 #[ignore = "needs Kubernetes and root: run `cargo xtask test`"]
 fn policies_start_to_apply_unless_they_do_harm() {
-    let cluster = &mut Cluster::boot(VERSION, &HOSTS[..1]);
+    let cluster = &mut Cluster::boot(VERSION, &volumes::TWO_HOSTS);
     let mut objects = application();
-    let needs_shop = json!({ "exec": { "command": ["timeout", "1", "wget", "-qO-", "http://10.43.0.90:81"] }, "periodSeconds": 1 });
     objects[1]["spec"]["clusterIP"] = "10.43.0.90".into();
     objects[1]["spec"]["ports"] = json!([{ "port": 81, "targetPort": 8081 }]);
-    objects.push(deployment("stranger", &json!({ "readinessProbe": needs_shop })));
+    // The harm shows on another node, and only after the three slow probes of Kubernetes' defaults.
+    let needs_shop =
+        json!({ "exec": { "command": ["timeout", "1", "wget", "-qO-", "http://10.43.0.90:81"] } });
+    let mut stranger = deployment("stranger", &json!({ "readinessProbe": needs_shop }));
+    stranger["spec"]["template"]["spec"]["nodeName"] = "agent1".into();
+    objects.push(stranger);
     let policies = Vec::from_iter(objects.extract_if(.., |it| it["kind"] == "NetworkPolicy"));
     std::fs::write(cluster.file("web.yaml"), list(&objects).to_string()).unwrap();
     cluster.ok("up", &[]);
-    // This is the state in which a node of an earlier release gets the new binary.
-    cluster.fleet.on("server1", "rm /var/lib/k3sup/addons.json; systemctl restart k3sup");
-    cluster.wait_for_output("get --raw /readyz", "ok");
+    // A node of an earlier release has no settings for the add-ons, and another binary.
+    cluster.fleet.on(
+        "server1",
+        "systemctl stop k3sup; rm /var/lib/k3sup/addons.json; echo >>/usr/local/bin/k3sup-rs; systemctl start k3sup",
+    );
+    wait_for("the node to report", || {
+        let node = cluster.try_kubectl("get node server1 -o yaml");
+        (node.status.success() && !String::from_utf8_lossy(&node.stdout).contains("enforced"))
+            .then_some(())
+    });
     apply(cluster, &policies);
-    cluster.fleet.wait_ready(1);
+    cluster.fleet.wait_ready(2);
     expect(cluster, "up --check", 7, "start to apply on server1");
-    expect(cluster, "up --yes -e drain_ready_timeout=15", 2, "default/stranger");
+    expect(cluster, "up --yes", 2, "default/stranger");
     cluster.wait_for_replicas("stranger", "1");
     cluster.fleet.on("server1", "test ! -e /var/lib/k3sup/addons.json");
 
@@ -70,7 +81,7 @@ fn policies_start_to_apply_unless_they_do_harm() {
             .contains("cannot run nft")
             .then_some(())
     });
-    cluster.fleet.wait_ready(1);
+    cluster.fleet.wait_ready(2);
     std::fs::write(cluster.file("web.yaml"), list(&[objects, policies].concat()).to_string())
         .unwrap();
     let (code, output) = cluster.run("up", &["--yes"]);

@@ -4,11 +4,10 @@
 //! hear of that.
 
 use k3sup_rs_kube::Client;
-use k3sup_rs_kube::objects::ADDRESS_CONDITION;
+use k3sup_rs_kube::objects::{ADDRESS_CONDITION, SHARED_ADDRESS};
 use k3sup_rs_protocol::ApiError;
 use serde_json::json;
 
-use super::objects::SHARED;
 use crate::apply;
 
 const NAME: &str = "k3sup-rs-reserved-ports";
@@ -24,7 +23,7 @@ pub(super) async fn set(client: &Client, ports: Option<&[u16]>) -> Result<(), Ap
         return client.delete(&format!("{policies}/{NAME}")).await;
     };
     let is_shared = format!(
-        "oldObject.?status.?conditions.orValue([]).exists(c, c.type == '{ADDRESS_CONDITION}' && c.reason == '{SHARED}')"
+        "oldObject.?status.?conditions.orValue([]).exists(c, c.type == '{ADDRESS_CONDITION}' && c.reason == '{SHARED_ADDRESS}')"
     );
     let is_harmless = format!(
         "object.spec.type != 'LoadBalancer' || object.spec.ports.all(p, p.protocol != 'TCP' || !(p.port in {ports:?}))"

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::Ipv4Addr;
 
-use k3sup_rs_kube::objects::ADDRESS_CONDITION;
+use k3sup_rs_kube::objects::{ADDRESS_CONDITION, SHARED_ADDRESS};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
@@ -14,9 +14,6 @@ use crate::policy::Protocol;
 
 /// The annotation from which a Service gets its address back if it is restored without its status.
 const REMEMBERED: &str = "k3sup-rs/address";
-
-/// The reason of the condition for [`Outcome::Shared`].
-pub(super) const SHARED: &str = "SharedAddress";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Port {
@@ -175,7 +172,7 @@ impl Outcome {
     /// Returns the reason and the message of the condition.
     fn condition(&self) -> Option<(&'static str, String)> {
         match self {
-            Self::Shared(addresses, _) => Some((SHARED, list(addresses))),
+            Self::Shared(addresses, _) => Some((SHARED_ADDRESS, list(addresses))),
             Self::Own(address, _) => Some(("OwnAddress", address.to_string())),
             Self::Refused(reason) => Some(("NoAddress", reason.clone())),
             Self::Withdrawn => None,

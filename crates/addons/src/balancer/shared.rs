@@ -64,6 +64,10 @@ fn decide(
     offer: &Offer<'_>,
 ) -> Option<Outcome> {
     let (service, ports) = (applicant.service, applicant.service.ports());
+    if offer.settings.has_ipvs {
+        let reason = "in kube-proxy's IPVS mode, it would cut the nodes off from each other; set `service_addresses` in the inventory";
+        return Some(Outcome::Refused(reason.to_owned()));
+    }
     let is_reserved =
         |it: &&Port| it.protocol == Protocol::Tcp && offer.reserved_ports.contains(&it.port);
     if let Some(port) = ports.iter().find(is_reserved) {

@@ -115,6 +115,8 @@ fn a_service_gets_the_addresses_at_which_the_nodes_have_found_its_ports_free() {
     assert_eq!(world.settle(), ["192.0.2.10"]);
     world.run_only_on(0, "node2");
     assert_eq!(world.settle(), ["192.0.2.2"]);
+    world.settings.has_ipvs = true;
+    assert!(world.settle()[0].contains("IPVS"));
 }
 
 #[test]

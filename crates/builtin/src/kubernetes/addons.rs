@@ -17,6 +17,7 @@ pub(super) fn configured(settings: NodeSettings<'_>) -> Settings {
             IpAddr::V4(address) => Some(address),
             IpAddr::V6(_) => None,
         }),
+        has_ipvs: settings.uses_ipvs(),
         service_addresses: settings.service_ranges(),
     }
 }
@@ -31,5 +32,6 @@ pub(super) fn of(node: &NodePlan, all: &[NodePlan]) -> Option<Settings> {
     }
     // Any server may hold the virtual IP, and only one with kube-proxy forwards its traffic.
     let virtual_ip = node.addons.virtual_ip.filter(|_| servers().all(|server| server.runs_pods));
-    Some(Settings { network_policies, virtual_ip, ..node.addons.clone() })
+    let has_ipvs = all.iter().any(|node| node.addons.has_ipvs);
+    Some(Settings { network_policies, virtual_ip, has_ipvs, ..node.addons.clone() })
 }

@@ -168,6 +168,11 @@ impl<'a> NodeSettings<'a> {
         parse_address(&self.api_vip()?)
     }
 
+    /// Returns whether kube-proxy runs in IPVS mode.
+    pub fn uses_ipvs(self) -> bool {
+        self.kube_proxy_arg().iter().any(|argument| argument.ends_with("proxy-mode=ipvs"))
+    }
+
     /// Returns the ranges of `service_addresses`.
     pub fn service_ranges(self) -> Vec<AddressRange> {
         let lists = self.service_addresses();

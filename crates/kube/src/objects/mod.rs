@@ -15,7 +15,7 @@ use serde::Deserialize;
 
 pub(crate) use self::controllers::{Controller, Event, Job, Lease, LeaseSpec};
 pub(crate) use self::extensions::{ApiService, Webhook, WebhookConfiguration};
-pub use self::services::ADDRESS_CONDITION;
+pub use self::services::{ADDRESS_CONDITION, SHARED_ADDRESS};
 pub(crate) use self::services::{EndpointSlice, Endpoints, Service, ServicePort, TargetPort};
 pub(crate) use self::storage::{Claim, PersistentVolume, StorageClass};
 

@@ -11,6 +11,9 @@ use super::{Address, Condition, Labels, Metadata, Object, Pod, condition, has_la
 /// The condition in which the built-in node says which addresses a Service has, or why it has none.
 pub const ADDRESS_CONDITION: &str = "k3sup-rs/LoadBalancer";
 
+/// The reason of that condition if the addresses are those of nodes, or the virtual IP.
+pub const SHARED_ADDRESS: &str = "SharedAddress";
+
 pub(crate) type Service = Object<ServiceSpec, ServiceStatus>;
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -6,9 +6,8 @@
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::problem::Problem;
-use k3sup_rs_kube::json::{items, text};
-use k3sup_rs_kube::objects::ADDRESS_CONDITION;
 
+use super::service_addresses::has_address_condition;
 use super::{Intent, Observation, Verdict, notice};
 
 /// A part of a distribution on which the traffic of applications depends.
@@ -105,8 +104,8 @@ pub(super) fn are_unused(intent: &Intent, observation: &Observation<'_, '_>) -> 
         let has_ingresses =
             !observation.objects("/apis/networking.k8s.io/v1/ingresses?limit=1")?.is_empty();
         // The built-in node's load balancer has no pods, and hands its Services over as soon as a replacement runs.
-        let has_addresses =
-            leaving.contains(&Component::ServiceLb) && has_given_addresses(observation)?;
+        let has_addresses = leaving.contains(&Component::ServiceLb)
+            && has_address_condition(observation, "/status", "True")?;
         leaving.retain(|component| {
             component.is_needed(&serving, has_ingresses)
                 || (has_addresses && *component == Component::ServiceLb)
@@ -126,12 +125,6 @@ pub(super) fn are_unused(intent: &Intent, observation: &Observation<'_, '_>) -> 
         .when("you have another replacement, or accept the interruption");
     problems.push(Problem::new(message, keep).or(accept).nothing_changed());
     Ok(problems)
-}
-
-fn has_given_addresses(observation: &Observation<'_, '_>) -> Result<bool, ReadError> {
-    let services = observation.objects("/api/v1/services")?;
-    let mut conditions = services.iter().flat_map(|service| items(service, "/status/conditions"));
-    Ok(conditions.any(|it| text(it, "/type") == ADDRESS_CONDITION && text(it, "/status") == "True"))
 }
 
 fn has_local_claims(observation: &Observation<'_, '_>) -> Result<bool, ReadError> {

@@ -30,6 +30,7 @@ pub use intent::RestartKind;
 pub(crate) use judge::{enforce, predict, require, unanswered};
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::problem::{Check, Problem, Severity};
+pub(crate) use network_policies::will_enforce;
 use observation::Observation;
 pub use start_files::require_files;
 

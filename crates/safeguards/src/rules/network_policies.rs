@@ -9,14 +9,15 @@ use serde_json::Value as Json;
 
 use super::{Intent, Observation, Verdict, notice};
 
+/// Returns whether a node with this variable `kubernetes_node` enforces network policies.
+pub(crate) fn will_enforce(node: Option<&Var>) -> bool {
+    matches!(node, Some(Var::Plain(node)) if node.pointer("/addons/network_policies") == Some(&Json::Bool(true)))
+}
+
 pub(super) fn start_to_apply(intent: &Intent, observation: &Observation<'_, '_>) -> Verdict {
-    let will_enforce = |host: &&HostRun| match observation.prepared_var(host, "kubernetes_node") {
-        Some(Var::Plain(node)) => {
-            node.pointer("/addons/network_policies") == Some(&Json::Bool(true))
-        }
-        _ => false,
-    };
-    let hosts = observation.hosts().filter(|host| intent.restarts(host)).filter(will_enforce);
+    let enforces =
+        |host: &&HostRun| will_enforce(observation.prepared_var(host, "kubernetes_node"));
+    let hosts = observation.hosts().filter(|host| intent.restarts(host)).filter(enforces);
     let hosts = Vec::from_iter(hosts.map(HostRun::name));
     if hosts.is_empty() {
         return Ok(Vec::new());

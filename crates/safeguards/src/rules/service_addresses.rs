@@ -5,14 +5,16 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::Ipv4Net;
 use k3sup_rs_core::address_range::AddressRange;
 use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::problem::Problem;
+use k3sup_rs_kube::json::{items, text};
+use k3sup_rs_kube::objects::{ADDRESS_CONDITION, SHARED_ADDRESS};
 use k3sup_rs_runner::hosts::host::HostRun;
 
 use super::{Intent, Observation, Verdict};
 use crate::node::settings_of;
 
-#[expect(clippy::unnecessary_wraps, reason = "the signature of a rule")]
-pub(super) fn are_usable(_: &Intent, observation: &Observation<'_, '_>) -> Verdict {
+pub(super) fn are_usable(intent: &Intent, observation: &Observation<'_, '_>) -> Verdict {
     let hosts = Vec::from_iter(observation.hosts().filter(|host| host.facts().is_some()));
     let mut servers = hosts.iter().filter(|host| host.is_server());
     let Some(first) = servers.next() else { return Ok(Vec::new()) };
@@ -24,6 +26,12 @@ pub(super) fn are_usable(_: &Intent, observation: &Observation<'_, '_>) -> Verdi
     if !ranges.is_empty() && settings.disable().iter().any(|name| name.contains("servicelb")) {
         faults.push("has no effect while `disable` lists servicelb".to_owned());
     }
+    // A host in that mode would claim the addresses of the others, and so could not learn that they were withdrawn.
+    let uses_ipvs = !observation.is_k3s() && hosts.iter().any(|host| settings_of(host).uses_ipvs());
+    if uses_ipvs && !intent.is_new && has_address_condition(observation, "/reason", SHARED_ADDRESS)?
+    {
+        faults.push("must be applied in an earlier run than kube-proxy's IPVS mode, because Services share the nodes' addresses".to_owned());
+    }
     let networks = Vec::from_iter(hosts.iter().flat_map(|host| networks(host)));
     let used = Vec::from_iter(hosts.iter().flat_map(|host| used_addresses(host)));
     faults.extend(ranges.iter().filter_map(|range| obstacle(*range, &networks, &used)));
@@ -32,6 +40,17 @@ pub(super) fn are_usable(_: &Intent, observation: &Observation<'_, '_>) -> Verdi
         Problem::new(format!("`service_addresses` {fault}"), remedy).nothing_changed()
     };
     Ok(faults.into_iter().map(refusal).collect())
+}
+
+/// Returns whether the built-in node's condition on a Service has `value` at `pointer`.
+pub(super) fn has_address_condition(
+    observation: &Observation<'_, '_>,
+    pointer: &str,
+    value: &str,
+) -> Result<bool, ReadError> {
+    let services = observation.objects("/api/v1/services")?;
+    let mut conditions = services.iter().flat_map(|service| items(service, "/status/conditions"));
+    Ok(conditions.any(|it| text(it, "/type") == ADDRESS_CONDITION && text(it, pointer) == value))
 }
 
 /// Returns the addresses of a host with their subnets. One without a subnet may be that of a Service.

@@ -20,7 +20,9 @@ use super::{Transaction, api, keeps_changes, tokens};
 use crate::Run;
 use crate::health::observe_health;
 use crate::node::settings_of;
+use crate::observe::ClusterRun as _;
 use crate::phases::repair::previous_files::put_private;
+use crate::rules::will_enforce;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -33,6 +35,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time that the tests of pods and Deployments usually take. They fill the end of the healthy period,
 /// by when another server has also taken over the controllers of a restarted one.
 const PROBING_TIME: Duration = Duration::from_secs(3);
+
+/// The time in which a readiness probe with Kubernetes' defaults notices that its pod is cut off: three failures, ten
+/// seconds apart.
+const READINESS_TIME: Duration = Duration::from_secs(40);
 
 /// The time in which the workloads must become readable before a node is changed.
 pub(super) const BASELINE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -228,6 +234,9 @@ pub(super) async fn begin(
     let earlier = earlier.map(|it| it.record.clone());
     let health = observe_baseline(run, &host).await?;
     let mut record = Record::new(&host, run.cluster.node_name(&host), &health);
+    if changes_files && will_enforce(run.prepared_var(&host, "kubernetes_node")) {
+        record.expect_policies(&health);
+    }
     let is_stored = earlier.is_some();
     match earlier {
         Some(it) if !policy(run, index, Subject::Settings).harms(&it, &health).is_empty() => {
@@ -468,7 +477,9 @@ async fn compare(
     }
     let serves =
         cases.iter().any(|it| !it.record.workloads.is_empty() || !it.record.ports.is_empty());
-    let settling_time = subject.settling_time() * u32::from(serves);
+    let isolates = subject == Subject::Settings && cases.iter().any(|it| it.record.isolates);
+    let settling_time =
+        if isolates { READINESS_TIME } else { subject.settling_time() } * u32::from(serves);
     let mut verification = Verification::new(settling_time, timeout.max(RECOVERY_TIME));
     let names = run.host_names(hosts).join(", ");
     // Only the verification ends this wait, because a timeout could end it in a healthy moment.

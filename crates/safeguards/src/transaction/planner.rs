@@ -90,7 +90,7 @@ impl Policy {
                 // A new release comes with a drain, whose pods may wait for a scheduler.
                 let is_refused =
                     is_back && !self.has_new_release && after.cause() == WorkloadCause::Cluster;
-                let early_end = is_refused.then_some(REFUSAL_TIME);
+                let early_end = (is_refused || record.isolates).then_some(REFUSAL_TIME);
                 harms.push(self.harm(after.to_string(), self.workload_timeout, early_end));
             }
         }
@@ -172,7 +172,8 @@ pub(super) fn displaced<'a>(
         // Scaling also raises the generation, and an autoscaler must not hide harm.
         let is_scaled = after.desired != before.desired && after.kind() != "DaemonSet";
         let is_edited = after.generation != before.generation && !is_scaled;
-        let has_lost = ready_count(after, &record.node) < ready_count(before, &record.node);
+        let has_lost = ready_count(after, &record.node) < ready_count(before, &record.node)
+            || (record.isolates && after.ready_on.len() < before.ready_on.len());
         (has_lost && !is_edited).then_some((before, after))
     })
 }

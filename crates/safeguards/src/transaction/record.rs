@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use k3sup_rs_cluster::health::{ClusterHealth, lacks_kubelet};
 use k3sup_rs_core::problem::{Problem, Severity, Subject};
-use k3sup_rs_protocol::health::{Aspect, WorkloadState};
+use k3sup_rs_protocol::health::{Aspect, PolicyEnforcement, WorkloadState};
 use k3sup_rs_protocol::layout::Layout;
 use k3sup_rs_protocol::{ApiBody, NodeMetadata, Read};
 use serde::{Deserialize, Serialize};
@@ -51,6 +51,9 @@ pub(super) struct Record {
     /// A service account's token that the node's API server has accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) token: Option<ApiBody>,
+    /// Whether the node starts to enforce network policies. Their harm shows on any node, so `workloads` has all.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) isolates: bool,
     /// Whether the transaction may have cordoned the node.
     pub(super) cordons: bool,
     /// The previous labels and taints, if the transaction changes them.
@@ -74,6 +77,21 @@ pub(super) fn component_warnings(health: &ClusterHealth, host: &str) -> Vec<Stri
         .collect()
 }
 
+/// Returns the workloads with a ready pod on a node that `is_watched`.
+fn ready_workloads(
+    health: &ClusterHealth,
+    is_watched: impl Fn(&str) -> bool,
+) -> Vec<WorkloadState> {
+    let mut workloads = health.workloads.clone().unwrap_or_default();
+    workloads
+        .retain(|it| it.kind() != "Service" && it.ready_on.iter().any(|node| is_watched(node)));
+    for workload in &mut workloads {
+        // A container's last message may hold anything.
+        workload.problem = None;
+    }
+    workloads
+}
+
 impl Record {
     pub(super) fn new(host: &str, node: &str, health: &ClusterHealth) -> Self {
         let aspects = |severity: Severity| {
@@ -91,12 +109,6 @@ impl Record {
                     .map(|aspect| (None, aspect))
                     .into();
         }
-        let mut workloads = health.workloads.clone().unwrap_or_default();
-        workloads.retain(|it| it.kind() != "Service" && it.ready_on.iter().any(|it| it == node));
-        for workload in &mut workloads {
-            // A container's last message may hold anything.
-            workload.problem = None;
-        }
         Self {
             format: FORMAT,
             host: host.to_owned(),
@@ -105,7 +117,7 @@ impl Record {
             faulty: aspects(Severity::Bad),
             unknown,
             warnings: component_warnings(health, host),
-            workloads,
+            workloads: ready_workloads(health, |other| other == node),
             lacks_kubelet: lacks_kubelet(health, host),
             is_relabelled: false,
             starts_pods: false,
@@ -113,8 +125,18 @@ impl Record {
             admitted: BTreeMap::new(),
             ports: Ports::new(),
             token: None,
+            isolates: false,
             cordons: false,
             metadata: None,
+        }
+    }
+
+    /// Notes that the node will enforce network policies, which is a change if it has ignored some so far.
+    pub(super) fn expect_policies(&mut self, health: &ClusterHealth) {
+        let is_new =
+            health.node(&self.node).is_some_and(|it| it.policies == PolicyEnforcement::Off);
+        if is_new && health.assessments.iter().any(|it| it.check == Aspect::NetworkPolicies) {
+            (self.isolates, self.workloads) = (true, ready_workloads(health, |_| true));
         }
     }
 

@@ -63,6 +63,14 @@ fn only_a_lost_pod_that_nobody_intended_is_harm() {
 }
 
 #[test]
+fn network_policies_also_harm_pods_on_other_nodes() {
+    let mut record = record();
+    record.isolates = true;
+    let harms = POLICY.harms(&record, &health(&json!({ "ready_on": ["a"] })));
+    assert_eq!(Vec::from_iter(harms.iter().map(|harm| harm.patience)), [planner::REFUSAL_TIME]);
+}
+
+#[test]
 fn only_a_new_sandbox_of_the_same_pod_on_the_node_is_a_restart() {
     let mut record = record();
     record.workloads = web(&json!({ "addresses": { "1": ["a", "::1"], "2": ["b", "::2"] } }));
