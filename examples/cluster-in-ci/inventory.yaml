@@ -3,7 +3,7 @@ all:
   vars:
     cluster_name: ci
     kubernetes_version: v1.34.3
-    kubernetes_images: [app.tar]
+    kubernetes_images: ["{{ inventory_dir }}/app.tar"]
     manifests: [app.yaml]
   children:
     servers:

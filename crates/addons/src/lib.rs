@@ -52,8 +52,12 @@ fn is_installed(deployments: &Objects<Deployment>, products: &[&str]) -> bool {
 /// Creates or corrects `object` in the collection at `path`.
 async fn apply(client: &Client, path: &str, object: &Json) -> Result<(), ApiError> {
     let name = k3sup_rs_kube::json::text(object, "/metadata/name");
-    let path = format!("{path}/{name}?fieldManager={MANAGER}&force=true");
-    client.apply(&path, object).await.map(drop)
+    client.apply(&(managed(&format!("{path}/{name}")) + "&force=true"), object).await.map(drop)
+}
+
+/// Returns the path for a write. By default, its fields would belong to `up`, which removes those that no manifest has.
+fn managed(path: &str) -> String {
+    format!("{path}?fieldManager={MANAGER}")
 }
 
 /// The failures of one round of changes. None of them holds up the other changes.

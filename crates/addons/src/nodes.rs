@@ -12,6 +12,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::managed;
+
 /// The path of the Nodes.
 pub const NODES: &str = "/api/v1/nodes";
 
@@ -101,7 +103,7 @@ impl Node {
             return Ok(());
         }
         let text = (*message != M::default()).then(|| json!(message).to_string());
-        let path = format!("{NODES}/{}", escape(name));
+        let path = managed(&format!("{NODES}/{}", escape(name)));
         client.update(&path, |node| annotate(node, M::ANNOTATION, text.as_deref())).await
     }
 }

@@ -32,6 +32,8 @@ fn an_ordinary_application_outlasts_a_power_cut_and_the_loss_of_all_hosts() {
         no_service_takes_a_port_of_the_nodes(cluster),
         deleting_a_claim_deletes_only_its_directory(cluster),
         a_volume_without_a_class_keeps_its_claim(cluster),
+        a_manifest_of_the_class_leaves_it_the_default(cluster),
+        policies_are_not_turned_off_by_accident(cluster),
         an_archive_is_imported_without_a_restart(cluster),
         container_metrics_have_labels(cluster),
         an_address_of_the_pool_leaves_a_dead_host(cluster, page),
@@ -275,6 +277,30 @@ fn a_volume_without_a_class_keeps_its_claim(cluster: &mut Cluster) {
     });
 }
 
+/// The manifest of local-path-provisioner has this class.
+fn a_manifest_of_the_class_leaves_it_the_default(cluster: &mut Cluster) {
+    let class = json!({
+        "apiVersion": "storage.k8s.io/v1",
+        "kind": "StorageClass",
+        "metadata": { "name": "local-path" },
+        "provisioner": "rancher.io/local-path",
+        "volumeBindingMode": "WaitForFirstConsumer",
+    });
+    std::fs::write(cluster.file("class.json"), class.to_string()).unwrap();
+    cluster.fleet.common = cluster.fleet.common.replace("[web.yaml]", "[web.yaml, class.json]");
+    cluster.ok("up", &["--yes"]);
+    assert!(cluster.kubectl("get storageclass").contains("(default)"));
+}
+
+fn policies_are_not_turned_off_by_accident(cluster: &mut Cluster) {
+    let variables = cluster.fleet.common.clone();
+    cluster.fleet.common =
+        variables.replace("config: {", r#"config: {"disable-network-policy": true, "#);
+    let (code, output) = cluster.run("up", &["--yes"]);
+    cluster.fleet.common = variables;
+    assert!(code == Some(6) && output.contains("would open the pods on server1"), "{output}");
+}
+
 fn an_archive_is_imported_without_a_restart(cluster: &mut Cluster) {
     let archive = cluster.file("extra.tar");
     pods::pack_image(
@@ -309,6 +335,7 @@ fn an_address_of_the_pool_leaves_a_dead_host(cluster: &mut Cluster, page: &str) 
     let (code, output) =
         cluster.run("up", &["--yes", "-e", &format!("service_addresses={NET}.12-{address}")]);
     assert!(code != Some(0) && output.contains("which is an address of server2"), "{output}");
+    expect(cluster, "up --check -e service_addresses=10.42.0.2-10.42.0.20", 6, "is not within");
     cluster.fleet.common =
         format!("{}    service_addresses: {NET}.200-{address}\n", cluster.fleet.common);
     cluster.ok("up", &["--yes"]);

@@ -54,10 +54,13 @@ async fn follow_orders(
             () = failures.retry() => {}
         }
         let Some(node) = own.get() else { continue };
-        let (Orders { mut hold, check }, before) = (node.message(), node.message::<Report>());
+        let (Orders { mut hold, check, .. }, before) = (node.message(), node.message::<Report>());
         let addresses = Vec::from_iter(node.address().into_iter().chain(settings.virtual_ip));
         hold.retain(|address| !addresses.contains(address));
         let former = &before.held | &*holding.borrow();
+        for address in hold.difference(&holding.borrow()) {
+            tracing::info!("addons: answering for {address}");
+        }
         holding.send_if_modified(|held| std::mem::replace(held, hold.clone()) != hold);
         for address in former.difference(&hold).filter(|address| !addresses.contains(address)) {
             failures.note(&format!("release {address}"), release(*address).await);

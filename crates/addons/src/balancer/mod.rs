@@ -28,7 +28,7 @@ use self::objects::{Outcome, Port};
 use self::plan::{Cluster, plan};
 use crate::events::Warnings;
 use crate::nodes::{Message, NODES, Node};
-use crate::{DEPLOYMENTS, Failures, Settings};
+use crate::{DEPLOYMENTS, Failures, Settings, managed};
 
 /// What the leader may hand out.
 pub struct Offer<'a> {
@@ -45,6 +45,8 @@ pub struct Offer<'a> {
 struct Orders {
     /// The addresses to answer for.
     hold: BTreeSet<Ipv4Addr>,
+    /// The addresses that it has held for Services which are gone. Clients may still use them, and a restore may return them.
+    retired: BTreeSet<Ipv4Addr>,
     /// The ports that Services want at the node's own address.
     check: BTreeSet<Port>,
 }
@@ -113,5 +115,8 @@ pub async fn lead(client: &Client, offer: &Offer<'_>) {
 
 async fn record(client: &Client, service: &Key, outcome: &Outcome) -> Result<(), ApiError> {
     let path = format!("/api/v1/namespaces/{}/services/{}/status", service.namespace, service.name);
-    client.update(&path, |service| outcome.write_to(service)).await
+    client.update(&managed(&path), |service| outcome.write_to(service)).await?;
+    let state = outcome.condition().map_or("withdrawn".to_owned(), |(_, message)| message);
+    tracing::info!("addons: Service {}/{}: {state}", service.namespace, service.name);
+    Ok(())
 }

@@ -170,7 +170,7 @@ pub(super) enum Outcome {
 
 impl Outcome {
     /// Returns the reason and the message of the condition.
-    fn condition(&self) -> Option<(&'static str, String)> {
+    pub(super) fn condition(&self) -> Option<(&'static str, String)> {
         match self {
             Self::Shared(addresses, _) => Some((SHARED_ADDRESS, list(addresses))),
             Self::Own(address, _) => Some(("OwnAddress", address.to_string())),

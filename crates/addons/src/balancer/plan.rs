@@ -112,22 +112,29 @@ pub(super) fn plan(cluster: &Cluster<'_>, offer: &Offer<'_>) -> Plan {
     let mut plan = Plan { orders, ..Plan::default() };
     for (key, outcome) in outcomes {
         let Some(service) = cluster.services.get(key) else { continue };
-        if let Outcome::Refused(message) = &outcome {
-            let (object, uid, message) =
-                (key.clone(), service.metadata.uid.clone(), message.clone());
-            plan.warnings.insert(Warning {
-                kind: "Service",
-                object,
-                uid,
-                reason: "NoAddress",
-                message,
-            });
+        if let Some((reason, message)) = complaint(service, &outcome) {
+            let (object, uid) = (key.clone(), service.metadata.uid.clone());
+            plan.warnings.insert(Warning { kind: "Service", object, uid, reason, message });
         }
         if !outcome.is_recorded_in(service) {
             plan.changes.insert(key.clone(), outcome);
         }
     }
     plan
+}
+
+/// Returns the reason and the message of an Event.
+fn complaint(service: &Service, outcome: &Outcome) -> Option<(&'static str, String)> {
+    match (outcome, service.remembered_address()) {
+        (Outcome::Refused(message), _) => Some(("NoAddress", message.clone())),
+        (Outcome::Own(new, _), Some(old)) if *new != old && service.spec.requested.is_empty() => {
+            Some((
+                "AddressChanged",
+                format!("it gets {new}, because its address {old} is no longer available"),
+            ))
+        }
+        _ => None,
+    }
 }
 
 fn applicant<'a>(cluster: &Cluster<'a>, key: &'a Key, service: &'a Service) -> Applicant<'a> {

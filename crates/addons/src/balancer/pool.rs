@@ -10,10 +10,15 @@ use super::objects::Outcome;
 use super::plan::{Applicant, Assignment, Host, PortOwners};
 use crate::Settings;
 
+/// The number of retired addresses that a Node remembers, which bounds its annotation.
+const RETIRED_MAX: usize = 1024;
+
 struct Pool<'a, 's> {
     settings: &'s Settings,
     /// The addresses of the nodes themselves.
     reserved: BTreeSet<Ipv4Addr>,
+    /// The addresses that Services have had. They are the last to be given to another.
+    former: BTreeSet<Ipv4Addr>,
     /// The namespace that has each address.
     users: BTreeMap<Ipv4Addr, &'a str>,
     owners: PortOwners<'a>,
@@ -26,7 +31,9 @@ pub(super) fn assign<'a>(
     settings: &Settings,
 ) -> Assignment<'a> {
     let reserved = hosts.iter().map(|host| host.address).chain(settings.virtual_ip).collect();
-    let mut pool = Pool { settings, reserved, users: BTreeMap::new(), owners };
+    let before = Vec::from_iter(hosts.iter().map(|host| host.node.message::<Orders>()));
+    let former = before.iter().flat_map(|orders| &orders.hold | &orders.retired).collect();
+    let mut pool = Pool { settings, reserved, former, users: BTreeMap::new(), owners };
     applicants.sort_by_cached_key(|applicant| {
         let service = applicant.service;
         let is_new = pool.current(applicant).is_none();
@@ -34,7 +41,6 @@ pub(super) fn assign<'a>(
             (service.spec.requested.is_empty(), service.remembered_address().is_none());
         (is_new, !service.is_settled(), is_indifferent, service.metadata.creation_timestamp.clone())
     });
-    let before = Vec::from_iter(hosts.iter().map(|host| host.node.message::<Orders>().hold));
     let (mut outcomes, mut orders) = (Vec::new(), BTreeMap::<String, Orders>::new());
     for applicant in &applicants {
         let address = match pool.choose(applicant) {
@@ -51,14 +57,21 @@ pub(super) fn assign<'a>(
         }
         // A move breaks connections, so an address stays unless another node is better in one of the first respects.
         let holder = hosts.iter().zip(&before).filter(|(host, _)| can_hold(host, address));
-        let holder = holder.min_by_key(|(host, held)| {
+        let holder = holder.min_by_key(|(host, before)| {
             let count = orders.get(host.name).map_or(0, |orders| orders.hold.len());
             let state = (host.is_silent, !host.node.is_ready(), !applicant.is_served_by(host));
-            (state, host.node.is_cordoned(), !held.contains(&address), count)
+            (state, host.node.is_cordoned(), !before.hold.contains(&address), count)
         });
         if let Some((host, _)) = holder {
             orders.entry(host.name.to_owned()).or_default().hold.insert(address);
         }
+    }
+    for (host, before) in hosts.iter().zip(&before) {
+        let unused = before.hold.union(&before.retired).copied();
+        let unused =
+            unused.filter(|address| pool.offers(*address) && !pool.users.contains_key(address));
+        orders.entry(host.name.to_owned()).or_default().retired =
+            unused.take(RETIRED_MAX).collect();
     }
     (outcomes, orders)
 }
@@ -105,6 +118,8 @@ impl Pool<'_, '_> {
                 .map_or(Ok(address), |it| Err(format!("{it}; choose another `loadBalancerIP`")));
         }
         let all = self.settings.service_addresses.iter().flat_map(|it| it.first..=it.last).rev();
+        let all =
+            all.filter(|address| !self.former.contains(address)).chain(self.former.iter().copied());
         let unused = (applicant.service.remembered_address().into_iter().chain(all))
             .filter(|address| !self.users.contains_key(address) && self.offers(*address));
         let mut candidates = self.current(applicant).into_iter().chain(unused);

@@ -176,7 +176,7 @@ fn an_address_of_the_pool_stays_with_its_service() {
     let messages = world.settle();
     assert_eq!(messages[..2], ["192.0.2.4"; 2]);
     assert!(messages[2].starts_with("the Service shop/second has the port 22"), "{messages:?}");
-    assert_eq!(messages[3..5], ["192.0.2.5", "192.0.2.3"]);
+    assert_eq!(messages[3..5], ["192.0.2.3", "192.0.2.5"], "that of a deleted Service comes last");
     assert!(messages[5].starts_with("no address is free"), "a node has the last: {messages:?}");
 }
 

@@ -74,9 +74,11 @@ pub(super) fn create(root: &Path, name: &str) -> io::Result<PathBuf> {
             k3sup_rs_core::fs::create_private_dir(root)?;
         }
         match fs::create_dir(&path) {
-            Err(error) if !path.symlink_metadata().is_ok_and(|found| found.is_dir()) => Err(error),
-            _ => fs::set_permissions(&path, Permissions::from_mode(0o777)),
-        }?;
+            Ok(()) => tracing::info!("addons: created {}", path.display()),
+            Err(_) if path.symlink_metadata().is_ok_and(|found| found.is_dir()) => {}
+            Err(error) => return Err(error),
+        }
+        fs::set_permissions(&path, Permissions::from_mode(0o777))?;
         k3sup_rs_core::fs::sync_dir(root)
     })?;
     Ok(path)
@@ -84,6 +86,9 @@ pub(super) fn create(root: &Path, name: &str) -> io::Result<PathBuf> {
 
 /// Follows no link, and enters no other file system.
 pub(super) fn delete(path: &Path) -> io::Result<()> {
+    if path.exists() {
+        tracing::info!("addons: deleting {}", path.display());
+    }
     at(path, || k3sup_rs_core::fs::remove_dir_all(path))
 }
 

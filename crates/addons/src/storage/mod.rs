@@ -22,7 +22,7 @@ use self::objects::{CLASS, DEFAULT_CLASS, SELECTED_NODE};
 use self::plan::{Action, Cluster, plan};
 use crate::events::Warnings;
 use crate::nodes::{Message, NODES, annotate};
-use crate::{DEPLOYMENTS, Failures};
+use crate::{DEPLOYMENTS, Failures, managed};
 
 const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 
@@ -93,15 +93,16 @@ pub async fn lead(client: &Client, is_enabled: bool) {
 
 async fn perform(client: &Client, action: Action) -> Result<(), ApiError> {
     let class = format!("{CLASSES}/{CLASS}");
-    let create = async |path, object| match client.write(ApiVerb::Create, path, &object).await {
-        Err(error) if !error.is("AlreadyExists") => Err(error),
-        _ => Ok(()),
-    };
+    let create =
+        async |path, object| match client.write(ApiVerb::Create, &managed(path), &object).await {
+            Err(error) if !error.is("AlreadyExists") => Err(error),
+            _ => Ok(()),
+        };
     match action {
         Action::CreateClass(class) => create(CLASSES, class).await,
         Action::MakeDefault(is_default) => {
             let value = is_default.then_some("true");
-            client.update(&class, |class| annotate(class, DEFAULT_CLASS, value)).await
+            client.update(&managed(&class), |class| annotate(class, DEFAULT_CLASS, value)).await
         }
         Action::DeleteClass => client.delete(&class).await,
         Action::CreateVolume(volume) => create(VOLUMES, volume).await,
@@ -111,7 +112,7 @@ async fn perform(client: &Client, action: Action) -> Result<(), ApiError> {
                 "/api/v1/namespaces/{}/persistentvolumeclaims/{}",
                 claim.namespace, claim.name
             );
-            client.update(&path, |claim| annotate(claim, SELECTED_NODE, None)).await
+            client.update(&managed(&path), |claim| annotate(claim, SELECTED_NODE, None)).await
         }
     }
 }

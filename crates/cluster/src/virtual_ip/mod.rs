@@ -199,7 +199,7 @@ pub fn parse_address(text: &str) -> Option<IpAddr> {
 }
 
 /// Returns whether the interface called `name` serves only containers, virtual machines or Services.
-fn is_container_interface(name: &str) -> bool {
+pub fn is_container_interface(name: &str) -> bool {
     let starts =
         "cilium cni docker flannel kube- lxcbr lxdbr nodelocaldns podman tunl virbr vxlan.calico";
     // Docker names a bridge after twelve digits of its network's ID, unlike `br-lan`.

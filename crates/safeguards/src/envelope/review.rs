@@ -290,6 +290,12 @@ fn add_effects(run: &Run<'_>, plan: &mut ChangePlan) {
     for change in &mut plan.settings {
         change.effect = command_of(run, &change.name).map(|it| format!("for `k3sup-rs {it}`"));
     }
+    let has_services = run.hosts.iter().any(|host| run.cluster.is_ready(host.name()));
+    for change in
+        plan.settings.iter_mut().filter(|it| it.name == "service_addresses" && has_services)
+    {
+        change.effect = Some("LoadBalancer Services at other addresses get new ones".to_owned());
+    }
     let is_address = |name: &str| ["api_vip", "api_endpoint", "loadbalancer_vip"].contains(&name);
     for change in plan.settings.iter_mut().filter(|it| is_address(&it.name) && it.before.is_some())
     {

@@ -44,6 +44,7 @@ pub(crate) const INVENTORY: &[Rule] = &[
     Rule::new("the files that override settings", settings::take_effect),
     Rule::new("the addresses for Services", service_addresses::are_usable),
     Rule::new("the network policies", network_policies::start_to_apply),
+    Rule::waivable("the enforcement of network policies", network_policies::stay_in_force),
     Rule::waivable("the port of the servers", settings::server_port),
     Rule::waivable("the range of the node ports", settings::node_port_range),
     Rule::waivable("the annotations of the nodes", settings::annotations),

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
+use k3sup_rs_cluster::virtual_ip::is_container_interface;
 use k3sup_rs_core::address_range::AddressRange;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::observed::ReadError;
@@ -56,7 +57,9 @@ pub(super) fn has_address_condition(
 /// Returns the addresses of a host with their subnets. One without a subnet may be that of a Service.
 fn networks(host: &HostRun) -> impl Iterator<Item = Ipv4Net> {
     let nics = host.facts().into_iter().flat_map(|facts| &facts.machine.nics);
-    let addresses = nics.filter(|nic| nic.kind != "loopback").flat_map(|nic| &nic.addresses);
+    let addresses = nics
+        .filter(|nic| nic.kind != "loopback" && !is_container_interface(&nic.name))
+        .flat_map(|nic| &nic.addresses);
     addresses.filter_map(|own| match own.address {
         IpAddr::V4(address) if own.prefix < 32 => Ipv4Net::new(address, own.prefix).ok(),
         _ => None,
