@@ -32,7 +32,8 @@ pub(super) fn assign<'a>(
 ) -> Assignment<'a> {
     let reserved = hosts.iter().map(|host| host.address).chain(settings.virtual_ip).collect();
     let before = Vec::from_iter(hosts.iter().map(|host| host.node.message::<Orders>()));
-    let former = before.iter().flat_map(|orders| &orders.hold | &orders.retired).collect();
+    // A held address does not count, because the status that has just got it may not have arrived yet.
+    let former = before.iter().flat_map(|orders| &orders.retired).copied().collect();
     let mut pool = Pool { settings, reserved, former, users: BTreeMap::new(), owners };
     applicants.sort_by_cached_key(|applicant| {
         let service = applicant.service;

@@ -181,6 +181,15 @@ fn an_address_of_the_pool_stays_with_its_service() {
 }
 
 #[test]
+fn a_plan_that_lacks_the_last_status_chooses_the_same_address() {
+    let mut world = World::new(Some("192.0.2.200-192.0.2.220"));
+    let new = world.add("web", &[80]).clone();
+    assert_eq!(world.settle(), ["192.0.2.220"]);
+    world.services = vec![new];
+    assert_eq!(world.settle(), ["192.0.2.220"]);
+}
+
+#[test]
 fn an_address_leaves_a_node_that_fails_and_does_not_return() {
     let mut world = World::new(Some("192.0.2.200"));
     world.add("web", &[80]);
