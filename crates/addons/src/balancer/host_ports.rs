@@ -36,19 +36,32 @@ impl BusyPorts {
         wanted: &BTreeSet<Port>,
         addresses: &[Ipv4Addr],
     ) -> io::Result<BTreeSet<Port>> {
+        let mut used = Vec::new();
         if !wanted.is_empty() {
-            let used = scan(addresses).await?;
-            self.0.extend(used.into_iter().map(|port| (port, Instant::now())));
+            used = [of_pods().await?, of_programs(addresses).await?].concat();
         }
+        Ok(self.update(wanted, used))
+    }
+
+    fn update(&mut self, wanted: &BTreeSet<Port>, used: Vec<Port>) -> BTreeSet<Port> {
+        self.0.extend(used.into_iter().map(|port| (port, Instant::now())));
         self.0.retain(|port, seen| wanted.contains(port) && seen.elapsed() < LINGER_TIME);
-        Ok(self.0.keys().copied().collect())
+        self.0.keys().copied().collect()
     }
 }
 
-async fn scan(addresses: &[Ipv4Addr]) -> io::Result<Vec<Port>> {
-    // The first pod with a host port creates the chain.
-    let rules = program::run("iptables", &["-w", "-t", "nat", "-S", "CNI-HOSTPORT-DNAT"], "").await;
-    let mut ports = Vec::from_iter(rules.unwrap_or_default().lines().flat_map(forwarded));
+async fn of_pods() -> io::Result<Vec<Port>> {
+    const CHAIN: &str = "CNI-HOSTPORT-DNAT";
+    let list = async |chain| program::run("iptables", &["-w", "-t", "nat", "-S", chain], "").await;
+    // The first pod with a host port creates the chain. Listing it fails until then, as it does for any other reason.
+    if !list("PREROUTING").await?.contains(CHAIN) {
+        return Ok(Vec::new());
+    }
+    Ok(list(CHAIN).await?.lines().flat_map(forwarded).collect())
+}
+
+async fn of_programs(addresses: &[Ipv4Addr]) -> io::Result<Vec<Port>> {
+    let mut ports = Vec::new();
     for (path, protocol, state) in TABLES {
         let table = match tokio::fs::read_to_string(path).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound && path.ends_with('6') => {
@@ -96,10 +109,10 @@ mod tests {
         let wanted =
             [Port { port: listener.local_addr().unwrap().port(), protocol: Protocol::Tcp }].into();
         let mut ports = BusyPorts::new(&BTreeSet::new());
-        assert_eq!(ports.among(&wanted, &[other]).await.unwrap(), BTreeSet::new());
-        assert_eq!(ports.among(&wanted, &[address]).await.unwrap(), wanted);
+        assert_eq!(ports.update(&wanted, of_programs(&[other]).await.unwrap()), BTreeSet::new());
+        assert_eq!(ports.update(&wanted, of_programs(&[address]).await.unwrap()), wanted);
         drop(listener);
-        assert_eq!(ports.among(&wanted, &[address]).await.unwrap(), wanted);
+        assert_eq!(ports.update(&wanted, of_programs(&[address]).await.unwrap()), wanted);
     }
 
     #[test]

@@ -54,18 +54,17 @@ pub struct State {
 /// The node's part in network policies.
 pub struct Enforcer {
     is_enabled: bool,
-    /// Whether all pods are closed until the policies are known.
-    is_fenced: bool,
 }
 
 impl Enforcer {
     /// Must finish before the kubelet starts. A boot has deleted the rules along with the bridge.
     pub async fn prepare(is_enabled: bool) -> Self {
         let has_booted = !Path::new("/sys/class/net").join(BRIDGE).exists();
-        let is_fenced = is_enabled
-            && has_booted
-            && Table::new(Some(&Ruleset::default())).install().await.is_ok();
-        Self { is_enabled, is_fenced }
+        if is_enabled && has_booted {
+            // This closes all pods until the policies are known. `run` reports a host that cannot do that.
+            let _ = Table::new(Some(&Ruleset::default())).install().await;
+        }
+        Self { is_enabled }
     }
 
     /// Keeps the rules of the node called `name` current, and passes each new state to `observe`.
@@ -102,7 +101,7 @@ impl Enforcer {
             return std::future::pending().await;
         }
         let mut policies = Mirror::new(client, "/apis/networking.k8s.io/v1/networkpolicies");
-        self.await_first_list(&mut policies, &publish).await;
+        Self::await_first_list(&mut policies, &publish).await;
         let (mut targets, mut table) = (None, None::<Table>);
         loop {
             let known = policies.objects().filter(|policies| !policies.is_empty());
@@ -134,21 +133,16 @@ impl Enforcer {
         }
     }
 
-    /// Servers of an earlier release grant no permissions. That must not leave all pods without a network.
-    async fn await_first_list(
-        mut self,
-        policies: &mut Mirror<'_, Policy>,
-        publish: &impl Fn(State),
-    ) {
+    /// Policies that cannot be read are unknown, so the rules stay as they are, and new pods stay closed.
+    async fn await_first_list(policies: &mut Mirror<'_, Policy>, publish: &impl Fn(State)) {
         let mut refused_since = None;
         while policies.objects().is_none() {
             let _ = tokio::time::timeout(REPAIR_INTERVAL, policies.changed()).await;
             let is_refused = policies.error().is_some_and(|error| error.is("Forbidden"));
             refused_since = is_refused.then(|| refused_since.unwrap_or_else(Instant::now));
             if refused_since.is_some_and(|since| since.elapsed() > PERMISSION_TIME) {
-                self.is_fenced = self.is_fenced && Table::new(None).install().await.is_err();
                 let reason =
-                    "no server lets it read them; run `k3sup-rs up` on all hosts".to_owned();
+                    "no server lets it read them, so new pods may have no network; run `k3sup-rs up` on all hosts".to_owned();
                 publish(State {
                     enforcement: PolicyEnforcement::Failed(reason),
                     has_policies: true,
