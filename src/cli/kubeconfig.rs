@@ -1,5 +1,5 @@
-//! `k3sup-rs kubeconfig`: fetches the admin credentials of a K3s cluster and merges them into the
-//! user's kubeconfig.
+//! `k3sup-rs kubeconfig`: fetches the administrator's credentials, or issues personal ones, and merges them
+//! into the user's kubeconfig.
 
 use std::path::{Path, PathBuf};
 
@@ -16,6 +16,8 @@ Examples:
   k3sup-rs kubeconfig -i inventory.yaml            merge into ~/.kube/config
   k3sup-rs kubeconfig -i inventory.yaml --switch   merge and switch to the new context
   k3sup-rs kubeconfig -i inventory.yaml --print    print without merging
+  k3sup-rs kubeconfig --user ana --file ana.yaml   issue a credential for one of `cluster_users`
+  k3sup-rs kubeconfig --user ana --replace         the same, and revoke her earlier ones
 
 This cluster's context gets the new address, CA and credentials. The file keeps its other entries,
 its owner and links, but not its comments. If all users could read it, it becomes private. The
@@ -24,7 +26,13 @@ pub(crate) struct Args {
     /// Cluster options
     #[command(flatten)]
     target: Target,
-    /// Name for the context, cluster and user entries [default: the cluster name]
+    /// Issue a credential for this one of `cluster_users`, instead of fetching the administrator's
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Revoke the user's earlier credentials
+    #[arg(long, requires = "user")]
+    replace: bool,
+    /// Name for the context, cluster and user entries [default: the cluster name, or USER@CLUSTER]
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
     /// API server URL [default: `api_endpoint` or the load balancer, otherwise the server]
@@ -44,7 +52,15 @@ pub(crate) struct Args {
 /// Fetches the kubeconfig and merges or prints it.
 pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let request = KubeconfigRequest { context_name: args.context, server: args.server };
-    let config = kubeconfig::get(&args.target.context(Format::Text), &request).await?;
+    let context = &args.target.context(Format::Text);
+    let config = if let Some(user) = &args.user {
+        let (config, expires) = kubeconfig::issue(context, &request, user, args.replace).await?;
+        let revoked = if args.replace { "; the earlier ones end within ten seconds" } else { "" };
+        output::error(&format!("note: the new credential of {user} expires at {expires}{revoked}"));
+        config
+    } else {
+        kubeconfig::get(context, &request).await?
+    };
     if args.print {
         return output::write_all(to_yaml(&config.document)?.as_bytes());
     }

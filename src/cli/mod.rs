@@ -143,7 +143,7 @@ enum Command {
     Render(render::Args),
     /// List the nodes of a cluster, like `kubectl get nodes`
     Nodes(nodes::Args),
-    /// Fetch the cluster's kubeconfig and merge it into yours
+    /// Fetch the cluster's kubeconfig, or issue a personal one
     Kubeconfig(kubeconfig::Args),
     /// Show, locate or rotate the cluster token
     #[command(subcommand)]

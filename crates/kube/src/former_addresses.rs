@@ -16,7 +16,7 @@ use crate::{Client, escape};
 const SLICES: &str = "/apis/discovery.k8s.io/v1";
 
 /// The addresses of pods, each with the UID of its pod.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct PodAddresses(BTreeSet<(String, String)>);
 
 impl PodAddresses {

@@ -9,6 +9,7 @@
 //! A decision observes the cluster through one `ClusterObjects`. What cannot be read is never fine:
 //! the instruction fails, or its answer says that this part is unknown. `failed_reads` tests that.
 
+pub mod access;
 mod client;
 mod cluster_objects;
 pub mod conditions;

@@ -1,6 +1,7 @@
 //! Fetches the administrator's kubeconfig from a server and merges it into the user's.
 
 mod files;
+pub(crate) mod personal;
 mod server_name;
 
 use std::path::{Path, PathBuf};
@@ -21,6 +22,7 @@ use k3sup_rs_template::Engine;
 use serde_json::Value as Json;
 
 pub use self::files::{merge_into, merge_into_list, replace};
+pub use self::personal::issue;
 use crate::client::HostClient;
 use crate::server::ActiveServer;
 use crate::{Context, cluster_state, failures, kubernetes};
@@ -38,7 +40,7 @@ pub struct KubeconfigRequest {
 pub struct Kubeconfig {
     /// The name of the context.
     pub context_name: String,
-    /// The document, which contains the administrator's private key.
+    /// The document, which contains a private key or a token.
     pub document: Json,
     /// The file that the inventory names for it.
     inventory_file: Result<Option<PathBuf>, Failure>,

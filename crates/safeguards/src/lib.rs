@@ -43,6 +43,7 @@ pub use preflight::{SurveyPurpose, examine};
 pub use preview::{Preview, PreviewRequest, preview, preview_with_warnings};
 pub use rules::{RestartKind, require_files};
 pub use transaction::drains::drain_options;
+pub use workloads::users::cluster_users;
 pub use workloads::volumes;
 
 /// A run under the cluster's policy.

@@ -91,6 +91,7 @@ const FILES: &[(&str, Coverage)] = &[
         FollowedIn("a_snapshot_from_before_a_rotation_elsewhere_is_superseded"),
     ),
     ("ops/src/preflight/mod.rs", Repeats),
+    ("ops/src/kubeconfig/personal.rs", FollowedIn("doctor_reports_a_credential_that_expires")),
     ("kube/src/conditions/mod.rs", FollowedIn("a_restart_waits_for_storage")),
     ("ops/src/kubernetes/doctor.rs", NeedsDamage),
     ("safeguards/src/transaction/conditions.rs", NeedsDamage),

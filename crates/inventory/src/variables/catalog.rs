@@ -137,6 +137,9 @@ const KUBERNETES: &[Variable] = &[
     variable("manifests_no_wait", List(&WORD),
         "The workloads, Services and charts that `up` does not wait for, as `NAMESPACE/NAME` or `NAME`; `*` matches any text")
         .kubernetes().on(SERVERS),
+    variable("cluster_users", List(&Record(USER_KEYS)),
+        "The people and monitoring systems that have access; one that leaves the list loses it")
+        .kubernetes().on(SERVERS),
     variable("kubeconfig", LINE, "The file that `k3sup-rs kubeconfig` writes")
         .default("The file that kubectl uses").kubernetes().on(SERVERS).lenient().only_for("kubeconfig"),
 ];
@@ -414,6 +417,15 @@ const CHART_KEYS: &[Variable] = &[
         .default_value("false").embedded(),
     variable("failure_policy", Choice(&["abort", "reinstall", "retry"]),
         "What K3s does with a failed release; `reinstall` uninstalls it first").default_value("abort"),
+];
+
+#[rustfmt::skip]
+const USER_KEYS: &[Variable] = &[
+    variable("name", Text(Syntax::UserName), "The name, which the audit log shows").required(),
+    variable("role", Choice(&["view", "edit", "admin", "metrics"]), "What the user may do").required(),
+    variable("namespaces", List(&Text(Syntax::Namespace)), "The namespaces in which the role applies")
+        .default("The whole cluster"),
+    variable("valid_days", Integer(1, 3650), "How long a new credential lasts").default_value("90"),
 ];
 
 #[rustfmt::skip]

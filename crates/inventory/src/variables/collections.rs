@@ -149,7 +149,10 @@ impl Normalizer<'_> {
         let mut record = Map::new();
         for (key, mark, value) in input.entries() {
             match keys.iter().find(|known| known.name == key) {
-                Some(_) if value.value.is_null() => {}
+                // Without its key, a list of namespaces whose items are commented out would mean all.
+                Some(known)
+                    if value.value.is_null()
+                        && !matches!(known.form, Form::List(Form::Text(Syntax::Namespace))) => {}
                 Some(known) => {
                     drop(record.insert(key.to_owned(), self.normalize(known.form, &value)));
                 }

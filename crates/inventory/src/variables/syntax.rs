@@ -28,6 +28,8 @@ pub(super) enum Syntax {
     /// The name of a package or a kernel module.
     Package,
     KernelParameter,
+    Namespace,
+    UserName,
     /// A condition on a Kubernetes object.
     Condition,
     IpAddress,
@@ -69,6 +71,8 @@ impl Syntax {
             Self::Interface => "the name of a network interface",
             Self::Package => "a name without a version or options",
             Self::KernelParameter => "a kernel parameter such as `vm.swappiness`",
+            Self::Namespace => "the name of a namespace",
+            Self::UserName => "a name of at most 63 letters, digits and inner hyphens or dots",
             Self::Condition => {
                 "a condition such as `Ready`, `Degraded=False` or `.status.phase=Bound`"
             }
@@ -128,6 +132,8 @@ impl Syntax {
             Self::EnvironmentName => unchanged(is_variable_name(text)),
             Self::Interface => unchanged(is_word && text.len() <= 15 && !text.contains('/')),
             Self::Package => unchanged(is_package_name(text)),
+            Self::Namespace => object_name(text).filter(|name| !name.contains('.')),
+            Self::UserName => object_name(text),
             // Dots and slashes both separate the parts of a path below `/proc/sys`.
             Self::KernelParameter => unchanged(
                 is_word
@@ -189,6 +195,16 @@ impl Syntax {
 
 pub(super) fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Returns a name that Kubernetes accepts for an object, and as the value of a label.
+fn object_name(text: &str) -> Option<String> {
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && label.trim_matches('-') == label
+            && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+    };
+    (text.len() <= 63 && text.split('.').all(is_label)).then(|| text.to_ascii_lowercase())
 }
 
 /// apt takes a final `-` as a request to remove the package.

@@ -68,6 +68,9 @@ async fn apply_recorded(
     timeout: Option<Duration>,
     warnings: &mut Vec<String>,
 ) -> Result<(), ApiError> {
+    if timeout.is_some() {
+        Box::pin(pruning::withdraw_grants(client, &ledger, desired, warnings)).await?;
+    }
     for chart in retry(|| handover::charts_to_detach(client, desired)).await? {
         charts::set_detached(client, chart, true).await?;
     }

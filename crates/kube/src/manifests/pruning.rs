@@ -12,6 +12,7 @@ use super::ledger::{Entry, Ledger};
 use super::references::Users;
 use super::{Desired, FIELD_MANAGER, items, listing, may_go_together, text, uid};
 use crate::Client;
+use crate::access::is_grant;
 use crate::client::retry;
 use crate::discovery::{Discovery, ObjectName};
 
@@ -183,7 +184,24 @@ pub(super) async fn stale_objects(
             object.fate = Fate::Postpone(format!("the {user} still uses it"));
         }
     }
+    // Nothing is a reason to leave somebody an access that the inventory has ended.
+    for object in stale.iter_mut().filter(|it| it.fate != Fate::Forget && is_grant(&it.name)) {
+        object.fate = Fate::Delete(Vec::new());
+    }
     Ok(stale)
+}
+
+/// Deletes the accounts and bindings that have left `cluster_users`. This precedes all that may fail or wait.
+pub(super) async fn withdraw_grants(
+    client: &Client,
+    ledger: &Ledger,
+    desired: &[Desired<'_>],
+    messages: &mut Vec<String>,
+) -> Result<(), ApiError> {
+    let mut grants = ledger.clone();
+    grants.entries.retain(|entry| is_grant(&entry.name));
+    let stale = retry(|| stale_objects(client, &grants, desired, &[], BTreeSet::new())).await?;
+    delete(client, &stale, messages).await
 }
 
 /// Deletes those of `stale` whose fate that is, in the reverse order of their creation. `messages` name each

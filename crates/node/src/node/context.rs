@@ -63,6 +63,8 @@ pub struct ServerContext {
     pub snapshots: Option<Arc<SnapshotManager>>,
     /// The Kubernetes components, if this server runs them.
     pub(crate) kubernetes: Option<Arc<Kubernetes>>,
+    /// The store's services, once they have started.
+    pub(crate) services: std::sync::OnceLock<k3sup_rs_store::rpc::member::Member>,
     last_seen: Mutex<BTreeMap<String, u64>>,
     /// Held from collecting the heartbeats until they are written.
     heartbeat_writer: tokio::sync::Mutex<()>,
@@ -86,6 +88,7 @@ impl ServerContext {
             critical: Vec::new(),
             snapshots: None,
             kubernetes: None,
+            services: std::sync::OnceLock::new(),
             last_seen: Mutex::default(),
             heartbeat_writer: tokio::sync::Mutex::default(),
             identity,

@@ -307,6 +307,7 @@ impl Server {
             },
             metrics,
         );
+        self.context.services.get_or_init(|| member.clone());
         let listeners = bind(&config.listen(CLIENT_PORT)).await?;
         let rpc_listeners = rpc::ClientListener::with_full_api(listeners, Some(&required));
         self.tasks.spawn(rpc::serve(rpc_listeners, member, self.stop.clone()));

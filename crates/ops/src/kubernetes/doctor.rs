@@ -54,6 +54,7 @@ pub(crate) async fn examine(
     }
     findings.extend(check_applications(&facts, &stateful));
     findings.extend(Box::pin(examine_conditions(inventory, &client)).await);
+    findings.extend(Box::pin(kubeconfig::personal::examine(inventory, &client)).await);
     // The only node is never drained.
     if facts.nodes.len() > 1 {
         match lasting_budgets(&client).await {

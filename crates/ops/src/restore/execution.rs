@@ -16,11 +16,11 @@ use k3sup_rs_protocol::Change;
 use k3sup_rs_runner::reach::fleet;
 use k3sup_rs_runner::{RunSummary, inspect};
 
-use super::endpoints::ValidEndpoints;
 use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
 use super::source::SelectedSnapshot;
+use super::validity::Validity;
 use super::{RestoreEvent, finalize, node_names, old_cluster, token};
 use crate::context::Context;
 use crate::operation::OperationSpec;
@@ -95,11 +95,13 @@ impl Execution<'_> {
             let result = old_cluster::save(servers, self.intent, states, safety_snapshot).await;
             result.map_err(|failure| failure.hint("nothing was stopped"))?;
         }
-        let mut endpoints = None;
-        if snapshot.is_some() && crate::kubernetes::is_enabled(&job.inventory) {
-            endpoints = Some(ValidEndpoints::read(job, servers.find_serving().is_some()).await);
+        let mut validity = None;
+        if crate::kubernetes::is_enabled(&job.inventory) && !self.intent.only_rejoins() {
+            // The servers of a resumed restore may serve the earlier data already.
+            let is_current = is_new && servers.find_serving().is_some();
+            validity = Some(Validity::read(job, is_current, snapshot.is_some()).await);
         }
-        let result = self.run_and_finalize(servers, journal, endpoints.as_ref()).await;
+        let result = self.run_and_finalize(servers, journal, validity.as_ref()).await;
         leftovers.iter().try_for_each(|it| job.report_notice("volume", it))?;
         result
     }
@@ -216,16 +218,22 @@ impl Execution<'_> {
         &self,
         servers: &mut RestoreServers<'_>,
         journal: &mut StepJournal,
-        endpoints: Option<&ValidEndpoints<'_>>,
+        validity: Option<&Validity<'_>>,
     ) -> Result<(), Failure> {
-        self.run(servers, journal, endpoints, |step| matches!(step, RestoreStep::Finish(_)))
-            .await?;
+        self.run(servers, journal, validity, |step| matches!(step, RestoreStep::Finish(_))).await?;
+        // A rollback may return to empty hosts.
+        let revoked = match validity.filter(|_| servers.find_serving().is_some()) {
+            Some(validity) => Box::pin(validity.conclude()).await,
+            None => Ok(()),
+        };
         match finalize::run(self.job, self.intent, servers, journal).await {
             Err(failure) if failure.code == ExitCode::Interrupted => {
                 Err(self.with_recovery_hints(failure))
             }
             // The commands that repair such a failure refuse a fenced cluster.
-            finalized => self.run(servers, journal, None, |_| false).await.and(finalized),
+            finalized => {
+                self.run(servers, journal, None, |_| false).await.and(revoked).and(finalized)
+            }
         }
     }
 
@@ -234,7 +242,7 @@ impl Execution<'_> {
         &self,
         servers: &mut RestoreServers<'_>,
         journal: &mut StepJournal,
-        endpoints: Option<&ValidEndpoints<'_>>,
+        validity: Option<&Validity<'_>>,
         stops_at: fn(&RestoreStep) -> bool,
     ) -> Result<(), Failure> {
         let mut executed: Vec<RestoreStep> = Vec::new();
@@ -261,9 +269,9 @@ impl Execution<'_> {
                 self.job.report(&RestoreEvent::Step { intent: self.intent, step })
             })?;
             let outcome = Box::pin(self.execute_batch(servers, &states, batch));
-            let outcome = match (endpoints, step) {
-                (Some(endpoints), RestoreStep::Start(_) | RestoreStep::Join) => {
-                    endpoints.enforce_during(outcome).await
+            let outcome = match (validity, step) {
+                (Some(validity), RestoreStep::Start(_) | RestoreStep::Join) => {
+                    validity.enforce_during(outcome).await
                 }
                 _ => outcome.await,
             };

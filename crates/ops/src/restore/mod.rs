@@ -10,7 +10,6 @@
 
 mod addresses;
 pub(crate) mod check;
-mod endpoints;
 pub(crate) mod execution;
 mod finalize;
 mod hazards;
@@ -30,6 +29,7 @@ pub(crate) mod server;
 pub(crate) mod servers;
 mod source;
 pub(crate) mod token;
+mod validity;
 mod volumes;
 
 use job::RestoreJob;

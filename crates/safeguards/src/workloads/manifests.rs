@@ -14,7 +14,7 @@ use serde::Deserialize;
 use super::charts::{Chart, helm_chart};
 use super::releases::read_releases;
 use super::variables::{is_defined, list, omissions};
-use super::{kustomize, sources};
+use super::{kustomize, sources, users};
 use crate::Run;
 use crate::observe::ClusterRun as _;
 
@@ -79,6 +79,7 @@ pub(super) async fn read_manifests(
         set.has_other_sources |= is_defined(engine, vars, "extra_manifests");
         refuse_encrypted_extras(engine, vars)?;
     }
+    set.manifests.extend(users::manifests(engine, servers)?);
     set.empty_sources.extend(omissions(engine, servers, "manifests"));
     let for_values = |vars: &&Vars| match vars.get("charts") {
         Some(_) => detection::with_other_braces_kept(engine, vars),

@@ -13,6 +13,7 @@ mod nodes;
 mod programs;
 mod releases;
 mod sources;
+pub(crate) mod users;
 mod variables;
 pub mod volumes;
 

@@ -229,9 +229,16 @@ async fn version() -> Response {
 }
 
 async fn metrics(State(member): State<Member>) -> Response {
-    match member.metrics.render(&member) {
-        Ok(text) => ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
-            .into_response(),
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
+    member.metrics_response()
+}
+
+impl Member {
+    /// Returns the response to a request for `/metrics`.
+    pub fn metrics_response(&self) -> Response {
+        let content_type = (header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8");
+        match self.metrics.render(self) {
+            Ok(text) => ([content_type], text).into_response(),
+            Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
+        }
     }
 }

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::extract::{Extension, Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use http::{StatusCode, Uri};
+use http::{Method, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use k3sup_rs_core::pki::tree::NODE_PREFIX;
 
@@ -15,6 +15,9 @@ use super::routes::SupervisorError;
 use crate::node::context::ServerContext;
 use crate::node::kubernetes::{Kubernetes, WorkerCertificates, WorkerRequest};
 use crate::node::records::NodeRecord;
+
+/// The path of the store's metrics, for a client that Kubernetes allows to read it.
+const STORE_METRICS: &str = "/metrics/etcd";
 
 /// Forwards every request that is not for one of the supervisor's own routes.
 pub(super) async fn forward(
@@ -34,8 +37,16 @@ pub(super) async fn forward(
     }
     // A watch keeps its connection open for as long as its response lasts.
     let in_flight = origin.long_requests.register();
+    let is_for_store = request.method() == Method::GET && request.uri().path() == STORE_METRICS;
     let response =
         kubernetes.proxy.forward(request, origin.identity.as_deref(), origin.source).await;
+    // An API server authenticates and authorizes a request before it finds that it lacks the path.
+    if is_for_store
+        && response.status() == StatusCode::NOT_FOUND
+        && let Some(services) = context.services.get()
+    {
+        return services.metrics_response();
+    }
     response.map(|body| {
         Body::new(body.map_err(move |error| {
             let _ = &in_flight;

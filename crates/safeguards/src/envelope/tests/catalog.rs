@@ -11,7 +11,7 @@ use super::*;
 const REVIEW: &OperationSpec = &OperationSpec { needs: &[], ..*OperationSpec::UP };
 
 /// Each variable takes the first of these that is valid for it.
-const SAMPLES: [&str; 27] = [
+const SAMPLES: [&str; 28] = [
     "7",
     "true",
     "word",
@@ -31,6 +31,7 @@ const SAMPLES: [&str; 27] = [
     "{mirrors: {a.test: {endpoint: ['https://b.test']}}}",
     "[{dest: /etc/a, content: a}]",
     "[{name: a, chart: a}]",
+    "[{name: a, role: view}]",
     "[{api_version: v1, kind: Pod, condition: Ready}]",
     "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855",
     "stable",
