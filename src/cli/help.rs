@@ -17,7 +17,7 @@ pub(super) use tips::with_tip;
 /// The headings and their commands, in display order.
 const GROUPS: [(&str, &[&str]); 9] = [
     ("Create a cluster", &["init", "up", "kubeconfig", "preflight", "adopt", "lab"]),
-    ("Inspect it", &["status", "nodes", "doctor", "logs", "report", "runs"]),
+    ("Inspect it", &["status", "nodes", "doctor", "logs", "report", "runs", "audit"]),
     (
         "Maintain it",
         &[

@@ -3,6 +3,7 @@
 
 mod adopt;
 mod agent;
+mod audit;
 mod authoring;
 mod bundle;
 mod certificate;
@@ -139,6 +140,8 @@ enum Command {
     /// List and inspect the runs from this machine, and other operators' changes
     #[command(subcommand)]
     Runs(runs::Command),
+    /// Show who has changed a Kubernetes object
+    Audit(audit::Args),
     /// Print a file as it would be written to a host
     Render(render::Args),
     /// List the nodes of a cluster, like `kubectl get nodes`
@@ -326,6 +329,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Status(args) => block_on(status::run(args)),
         Command::Report(args) => block_on(report::run(args)),
         Command::Runs(command) => runs::run(&command),
+        Command::Audit(args) => block_on(audit::run(args)),
         Command::Render(args) => render::run(&args),
         Command::Nodes(args) => block_on(nodes::run(args)),
         Command::Kubeconfig(args) => block_on(kubeconfig::run(args)),

@@ -67,7 +67,7 @@ impl std::fmt::Display for ObjectName {
 
 /// A kind that the API server serves.
 #[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub struct Resource {
     /// The plural name in paths.
     pub name: String,
@@ -77,6 +77,8 @@ pub struct Resource {
     pub namespaced: bool,
     /// The verbs that it supports.
     pub verbs: Vec<String>,
+    /// Its abbreviations.
+    pub short_names: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -170,6 +172,30 @@ impl<'a> Discovery<'a> {
     pub async fn path(&mut self, object: &ObjectName) -> Result<Option<String>, ApiError> {
         let collection = self.collection_path(object).await?;
         Ok(collection.map(|collection| format!("{collection}/{}", escape(&object.name))))
+    }
+
+    /// Returns the group and the resource that kubectl takes `word` for, such as `deploy` or `Ingress.networking.k8s.io`.
+    pub async fn resolve(&mut self, word: &str) -> Result<Option<(String, Resource)>, ApiError> {
+        let (word, mut failure) = (word.to_lowercase(), None);
+        let (name, wanted) = word.split_once('.').unwrap_or((&word, ""));
+        let is_named = |it: &&Resource| {
+            it.name == name
+                || it.kind.eq_ignore_ascii_case(name)
+                || it.short_names.iter().any(|short| short == name)
+        };
+        for version in self.preferred_versions().await? {
+            let group = version.split_once('/').map_or("", |(group, _)| group);
+            if !group.starts_with(wanted) {
+                continue;
+            }
+            match self.resources(&version).await.map(|all| all.iter().find(is_named)) {
+                Ok(Some(resource)) => return Ok(Some((group.to_owned(), resource.clone()))),
+                Ok(None) => {}
+                // An extension that is down matters only if no other group has the kind.
+                Err(error) => failure = Some(error),
+            }
+        }
+        failure.map_or(Ok(None), Err)
     }
 
     /// Returns the preferred version of each API group.

@@ -10,6 +10,7 @@
 //! the instruction fails, or its answer says that this part is unknown. `failed_reads` tests that.
 
 pub mod access;
+pub mod audit;
 mod client;
 mod cluster_objects;
 pub mod conditions;

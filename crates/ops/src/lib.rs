@@ -5,6 +5,7 @@
 pub mod adopt;
 pub mod ansible_cfg;
 mod api_access;
+pub mod audit;
 pub mod bundle;
 pub mod certificate;
 mod client;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_kube::audit::AuditQuery;
 use k3sup_rs_node::node::kubernetes::stop_requests;
 use k3sup_rs_ops::snapshot::s3_probe::S3Probe;
 use k3sup_rs_volumes::{Config, Request, Restoration};
@@ -13,6 +14,8 @@ use crate::cli::output;
 
 #[derive(Debug, clap::Subcommand)]
 pub(in crate::cli) enum Command {
+    /// Search the audit log for the object on standard input
+    Audit,
     /// Test the S3 settings on standard input
     S3,
     /// Respond to the request about volumes on standard input
@@ -59,6 +62,12 @@ pub(in crate::cli) enum Command {
 
 pub(in crate::cli) async fn run(command: Command) -> Result<(), Failure> {
     match command {
+        Command::Audit => {
+            let entries = input::<AuditQuery>()?.search();
+            output::json(
+                &entries.map_err(|it| failure(format!("cannot read the audit log: {it}")))?,
+            )
+        }
         Command::S3 => output::json(&input::<S3Probe>()?.run().await),
         Command::Volumes => output::json(&respond().await?),
         Command::RestoreVolumes => {

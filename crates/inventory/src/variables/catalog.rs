@@ -140,6 +140,10 @@ const KUBERNETES: &[Variable] = &[
     variable("cluster_users", List(&Record(USER_KEYS)),
         "The people and monitoring systems that have access; one that leaves the list loses it")
         .kubernetes().on(SERVERS),
+    variable("cluster_audit", Boolean, "Keep a log of who changes what on each server")
+        .default("That of `cluster_hardened`").kubernetes().on(SERVERS),
+    variable("cluster_hardened", Boolean, "Apply the recommendations of the CIS benchmark")
+        .default_value("false").kubernetes(),
     variable("kubeconfig", LINE, "The file that `k3sup-rs kubeconfig` writes")
         .default("The file that kubectl uses").kubernetes().on(SERVERS).lenient().only_for("kubeconfig"),
 ];

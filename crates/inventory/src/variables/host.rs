@@ -14,6 +14,7 @@ use super::facts::ALL_FACTS;
 use super::input::{Input, contains_template, is_template};
 use super::node_settings::{CONFIG, DATASTORE_SETTING, NAME_SETTING, merge};
 use super::normalize::{Normalizer, Problems};
+use super::profiles::{PROFILE_FILES, Profile};
 use super::references::{is_known_later, references, template_of};
 use super::syntax::Syntax;
 
@@ -137,6 +138,7 @@ impl HostChecker<'_> {
         };
         if SETTINGS.iter().chain(&["datastore_endpoint"]).all(is_complete) {
             merge_settings(&mut values, self.node.distribution);
+            self.add_profile(&mut values);
             check.warnings.extend(missing_datastore(&values));
         }
         check.errors.extend(split_endpoint(&mut values).err());
@@ -151,6 +153,30 @@ impl HostChecker<'_> {
             layer.insert(name.to_owned(), var);
         }
         check
+    }
+
+    fn add_profile(&self, values: &mut BTreeMap<&'static str, NormalValue>) {
+        let hardening = values.get("cluster_hardened").filter(|it| it.value == true);
+        let audit = values.get("cluster_audit").or(hardening).filter(|it| it.value == true);
+        let Some(mark) = hardening.or(audit).map(|it| it.mark.clone()) else { return };
+        let root =
+            self.engine.render("{{ ansible_facts.lab_root | default('', true) }}", self.vars);
+        let profile = Profile {
+            audits: audit.is_some(),
+            is_hardened: hardening.is_some(),
+            node: self.node,
+            root: root.as_ref().map_or("", |root| &root.text),
+        };
+        let config = values.remove(CONFIG);
+        let is_secret = config.as_ref().is_some_and(|it| it.is_secret);
+        let mut config = config.and_then(|it| it.value.as_object().cloned()).unwrap_or_default();
+        let files = profile.apply(&mut config);
+        for (name, value, is_secret) in
+            [(CONFIG, config.into(), is_secret), (PROFILE_FILES, files.into(), false)]
+        {
+            let (trust, mark) = (Trust::Untrusted, mark.clone());
+            values.insert(name, NormalValue { value, is_secret, trust, mark, is_changed: true });
+        }
     }
 
     /// Like [`Self::normal_value`], but keeps the braces of other languages in the charts' values.

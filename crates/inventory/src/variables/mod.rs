@@ -23,6 +23,7 @@ mod labels;
 mod node_settings;
 mod normalize;
 mod outline;
+mod profiles;
 mod references;
 mod schema;
 pub(crate) mod settings;
@@ -40,6 +41,7 @@ pub use inputs::{
 };
 pub use node_settings::intended_value;
 pub use outline::{InventoryOutline, OutlineHost};
+pub use profiles::PROFILE_FILES;
 pub use schema::{SchemaSubject, json_schema};
 pub(crate) use stages::normalize_inventory;
 pub use stages::{Completion, complete, secret_items};

@@ -123,6 +123,8 @@ settings! {
     flannel_backend: Option<String> = "config.flannel-backend",
     flannel_iface: Option<String> = "config.flannel-iface",
     https_listen_port: Option<u16> = "config.https-listen-port",
+    kube_apiserver_arg: Vec<String> = "config.kube-apiserver-arg",
+    kube_apiserver_arg_additions: Vec<String> = "config.kube-apiserver-arg+",
     kube_proxy_arg: Vec<String> = "config.kube-proxy-arg",
     kubelet_arg: Vec<String> = "config.kubelet-arg",
     lb_server_port: Option<u16> = "config.lb-server-port",
@@ -166,6 +168,14 @@ impl<'a> NodeSettings<'a> {
     /// Returns the servers' virtual IP address.
     pub fn api_vip_address(self) -> Option<IpAddr> {
         parse_address(&self.api_vip()?)
+    }
+
+    /// Returns the file of the API server's audit log, if it writes one.
+    pub fn audit_log_path(self) -> Option<String> {
+        let arguments = [self.kube_apiserver_arg(), self.kube_apiserver_arg_additions()].concat();
+        let mut arguments = arguments.iter().rev().map(|it| it.trim_start_matches('-'));
+        let path = arguments.find_map(|it| it.strip_prefix("audit-log-path="))?;
+        path.starts_with('/').then(|| path.to_owned())
     }
 
     /// Returns whether kube-proxy runs in IPVS mode.

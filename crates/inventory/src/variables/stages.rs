@@ -19,6 +19,7 @@ use super::facts::{ALL_FACTS, given_facts};
 use super::host::{Assignment, HostChecker, SETTINGS};
 use super::input::contains_template;
 use super::node_settings::CONFIG;
+use super::profiles::{PROFILE_FILES, PROFILES};
 use super::references::{references, template_of};
 
 /// The variable that holds a host's [`Pending`].
@@ -94,7 +95,8 @@ pub(crate) fn normalize_inventory(
             extra.remove(name);
         }
         // The second stage merges these settings into `config`, even if that is no template itself.
-        if templated().any(|set| SETTINGS.contains(&set.variable.name)) {
+        let joins_config = |name| SETTINGS.contains(&name) || PROFILES.contains(&name);
+        if templated().any(|set| joins_config(set.variable.name)) {
             extra.remove(CONFIG);
         }
         let as_written =
@@ -102,7 +104,8 @@ pub(crate) fn normalize_inventory(
         let written: Layer = layer.keys().filter_map(as_written).collect();
         layer.extend(written);
         layer.extend(given_facts(&engine, host));
-        if templated().next().is_some() {
+        // The paths of a profile depend on the host's facts too.
+        if templated().next().is_some() || layer.contains_key(PROFILE_FILES) {
             layer.insert(PENDING.to_owned(), pending(node, assignments, reported));
         }
         let layer = Arc::new(layer);

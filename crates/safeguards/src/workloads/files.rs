@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_cluster::logs::is_credential_file;
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_inventory::variables::secret_items;
+use k3sup_rs_inventory::variables::{PROFILE_FILES, secret_items};
 use k3sup_rs_runner::context::RunContext;
 use k3sup_rs_template::{Engine, RenderedText, Var, Vars, detection};
 use k3sup_rs_volumes::{Config, HostFile};
@@ -126,19 +126,20 @@ pub(super) fn read(
     root: &str,
     cache: &mut SourceCache,
 ) -> Result<[Var; 2], String> {
-    if belongs_to_a_playbook(vars) {
-        return Ok([Var::Plain(json!([])), Var::Plain(json!([]))]);
-    }
-    let (mut files, has_secret) = list::<File>(&context.engine, vars, "files")?;
+    let (mut files, has_secret) = if belongs_to_a_playbook(vars) {
+        (Vec::new(), false)
+    } else {
+        list::<File>(&context.engine, vars, "files")?
+    };
     let are_secret = has_secret.then(|| secret_items(&context.engine, vars, "files")).flatten();
-    let are_secret = are_secret.filter(|it| it.len() == files.len()).unwrap_or_default();
+    let mut are_secret = are_secret.filter(|it| it.len() == files.len()).unwrap_or_default();
+    are_secret.resize(files.len(), has_secret);
+    files.extend(list::<File>(&context.engine, vars, PROFILE_FILES)?.0);
     let mut paths = Vec::new();
     for (index, file) in files.iter_mut().enumerate() {
         let src = file.src.take();
         match (&src, &file.content) {
-            (None, Some(_)) => {
-                file.is_secret = are_secret.get(index).copied().unwrap_or(has_secret);
-            }
+            (None, Some(_)) => file.is_secret = are_secret.get(index) == Some(&true),
             (Some(src), None) => file.is_secret = file.load(&context.engine, vars, src, cache)?,
             _ => return Err(format!("`files`: {} needs either `src` or `content`", file.dest)),
         }

@@ -6,6 +6,16 @@ use std::path::Path;
 
 use crate::node::config::KubernetesConfig;
 
+/// The suites for TLS 1.2 that K3s and the CIS benchmark share. Go would also offer those with CBC and SHA-1.
+pub(super) const CIPHER_SUITES: [&str; 6] = [
+    "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
+    "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
+];
+
 /// The arguments of one component, as names and values. A name may repeat.
 #[derive(Debug, Default)]
 pub(super) struct Arguments(Vec<(String, String)>);

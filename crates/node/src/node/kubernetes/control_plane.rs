@@ -11,7 +11,7 @@ use k3sup_rs_core::pki::{Authority, KeyPairPem, LeafSpec, tls};
 use tokio_util::sync::CancellationToken;
 
 use super::api_proxy::Upstream;
-use super::arguments::{Arguments, local_endpoint};
+use super::arguments::{Arguments, CIPHER_SUITES, local_endpoint};
 use super::credentials::{ComponentFiles, client_leaf, serving_leaf};
 use super::health::Health;
 use super::process::{CHECK_TIMEOUT, Component, HealthCheck};
@@ -221,6 +221,7 @@ impl<'a> ControlPlane<'a> {
                 "client-ca-file",
                 files.write("client-ca.crt", &self.context.keys.trusted_cas().client)?,
             )
+            .with("tls-cipher-suites", CIPHER_SUITES.join(","))
             .with("anonymous-auth", false)
             .with("authorization-mode", AUTHORIZATION_MODE)
             .with("allow-privileged", true)

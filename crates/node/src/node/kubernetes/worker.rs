@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::addons::{self, WorkerAddons};
-use super::arguments::{Arguments, local_endpoint};
+use super::arguments::{Arguments, CIPHER_SUITES, local_endpoint};
 use super::containerd::{self, Containerd};
 use super::control_plane::supervisor_endpoint;
 use super::credentials::ComponentFiles;
@@ -197,6 +197,7 @@ fn kubelet(
         "authentication": { "x509": { "clientCAFile": files.write("kubelet-client-ca.crt", &certificates.client_cas)? } },
         "tlsCertFile": serving,
         "tlsPrivateKeyFile": serving,
+        "tlsCipherSuites": CIPHER_SUITES,
         "clusterDNS": [network.dns_address],
         "clusterDomain": network.domain,
         "resolvConf": resolv_conf.to_string_lossy(),
