@@ -1,5 +1,7 @@
 //! `k3sup-rs up`: brings the hosts of an inventory from any state to a running cluster.
 
+use std::path::PathBuf;
+
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::risk::Risk;
 use k3sup_rs_inventory::Connection;
@@ -22,6 +24,8 @@ Examples:
   k3sup-rs up -i inventory.yaml --check --diff    show what would change, and why
   k3sup-rs up -i inventory.yaml --limit agents    set up only the agents
   k3sup-rs up -i inventory.yaml --check --quiet   for cron: silent, or a report and exit code 7
+  k3sup-rs up --save-plan plan.md                 check, and save the plan for a review
+  k3sup-rs up --plan plan.md                      apply exactly that plan, or nothing
 
 The command is idempotent: it inspects the hosts and applies only the difference to the inventory.
 That includes a new version, and deleting the objects that the inventory no longer has. A server
@@ -30,6 +34,12 @@ pub(crate) struct Args {
     /// Run options
     #[command(flatten)]
     pub(crate) run: RunArgs,
+    /// Check, and write the plan to this file as Markdown; exits with 7 if there are changes
+    #[arg(long, value_name = "FILE", conflicts_with = "plan")]
+    save_plan: Option<PathBuf>,
+    /// Apply the plan in this file; exits with 8, and changes nothing, if it no longer holds
+    #[arg(long, value_name = "FILE")]
+    plan: Option<PathBuf>,
     /// Skip the preflight checks on new hosts: ports, free space, clock, network and disk
     #[arg(long)]
     pub(crate) skip_preflight: bool,
@@ -63,6 +73,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(mut args: Args) -> Result<(), Failure> {
     args.run.preflight = Preflight { skip: args.skip_preflight, force: args.force };
     args.run.quiet = args.quiet;
+    args.run.check |= args.save_plan.is_some();
     let mut context = args.run.context_with(&[
         &args.review,
         &args.verification,
@@ -72,6 +83,7 @@ pub(crate) async fn run(mut args: Args) -> Result<(), Failure> {
     ]);
     context.options.accepted_risks.extend(args.allow_empty_cluster.then_some(Risk::EmptyCluster));
     context.options.from_cluster = args.from_cluster;
+    (context.options.save_plan, context.options.plan) = (args.save_plan, args.plan);
     let UpOutcome { inventory, credentials, is_first } = up(&context).await?;
     if args.run.output != Format::Text || args.quiet || !is_first {
         return Ok(());

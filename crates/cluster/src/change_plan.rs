@@ -108,12 +108,26 @@ impl ChangePlan {
 
     /// Returns the plan as text.
     pub fn lines(&self) -> Vec<String> {
+        self.lines_of(usize::MAX)
+    }
+
+    /// Returns the plan as text that leaves out no name.
+    pub fn complete_lines(&self) -> Vec<String> {
+        self.lines_of(1)
+    }
+
+    /// Returns lines that are each about `names_max` objects or hosts at most.
+    fn lines_of(&self, names_max: usize) -> Vec<String> {
         let actions = self.objects.iter().chain(&self.nodes);
+        let actions =
+            actions.flat_map(|(action, all)| all.chunks(names_max).map(move |it| (action, it)));
         let actions = actions.map(|(action, names)| match *action {
             "migrate" => format!("migrate {} from SQLite to etcd, which restarts it", list(names)),
             _ => format!("{action} {}", list(names)),
         });
-        let drift = self.drift.iter().map(|(text, hosts)| format!("on {}: {text}", list(hosts)));
+        let drift = self.drift.iter().flat_map(|(text, all)| {
+            all.chunks(names_max).map(move |hosts| format!("on {}: {text}", list(hosts)))
+        });
         self.settings.iter().map(ToString::to_string).chain(drift).chain(actions).collect()
     }
 }

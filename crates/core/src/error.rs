@@ -24,7 +24,7 @@ pub enum ExitCode {
     Refused = 6,
     /// `--check` found changes that a run would make.
     WouldChange = 7,
-    /// Another operator holds the cluster's lock.
+    /// Another operator holds the cluster's lock, or a saved plan no longer holds.
     Locked = 8,
     /// The user declined a confirmation prompt.
     Declined = 9,

@@ -16,7 +16,7 @@ use k3sup_rs_safeguards::envelope::Envelope;
 use parking_lot::Mutex;
 
 use crate::inventory_source::{self, DEFAULT_INVENTORY};
-use crate::observer::Observer;
+use crate::observer::{Observer, Silent};
 use crate::playbook_run::{PlaybookStart, Purpose};
 
 /// Options that all operations share.
@@ -68,6 +68,10 @@ pub struct RunOptions {
     pub keep_changes: bool,
     /// The cluster that the hosts record, if `up` is to rename it or `reset` is to erase them.
     pub from_cluster: Option<String>,
+    /// The file in which `up` saves its plan, instead of changing anything.
+    pub save_plan: Option<PathBuf>,
+    /// The file with the plan that `up` applies. If that no longer holds, `up` changes nothing.
+    pub plan: Option<PathBuf>,
 }
 
 impl RunOptions {
@@ -96,6 +100,8 @@ impl RunOptions {
             delete_snapshots: false,
             keep_changes: false,
             from_cluster: None,
+            save_plan: None,
+            plan: None,
         }
     }
 
@@ -173,6 +179,11 @@ impl Context {
         let mut context = self.clone();
         change(&mut context.options);
         context
+    }
+
+    /// Returns a context with the same login that shows nothing, and declines every question.
+    pub(crate) fn silenced(&self) -> Result<Self, Failure> {
+        Ok(Self { observer: Arc::new(Silent), ..self.clone() }.with_login(self.login()?))
     }
 
     /// Returns the context for one command that a majority of the servers can answer. It waits only briefly for a

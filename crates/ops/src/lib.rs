@@ -33,6 +33,7 @@ pub mod ready;
 pub mod render;
 pub mod reset;
 pub mod restore;
+mod saved_plan;
 mod scratch;
 pub mod secrets_encrypt;
 pub mod server;

@@ -11,7 +11,7 @@ use k3sup_rs_runner::event::{ChangePlan, Event, EventSink};
 use k3sup_rs_runner::reach::{InventoryConnector, ProgressCallback, fleet};
 use k3sup_rs_runner::{Fleet, Job, Library, Options, RunSummary, inspect_run, list};
 use k3sup_rs_safeguards::Phase;
-use k3sup_rs_safeguards::envelope::{OperationSpec, Participation, execute};
+use k3sup_rs_safeguards::envelope::{OperationSpec, Participation, Reviewer, execute};
 use k3sup_rs_safeguards::token::TokenPolicy;
 use k3sup_rs_ssh::Progress;
 use parking_lot::Mutex;
@@ -80,6 +80,7 @@ pub struct PlaybookRun<'a> {
     inventory: Option<Inventory>,
     token: Option<Secret>,
     listener: Option<EventListener>,
+    reviewer: Option<Reviewer>,
     text: Option<String>,
     is_validation: bool,
     keeps_sessions: bool,
@@ -103,6 +104,7 @@ impl<'a> PlaybookRun<'a> {
             inventory: None,
             token: None,
             listener: None,
+            reviewer: None,
             text: None,
             is_validation: false,
             keeps_sessions: false,
@@ -150,6 +152,11 @@ impl<'a> PlaybookRun<'a> {
         Self { listener: Some(listener), ..self }
     }
 
+    /// Shows the plan to `reviewer` before anything is changed.
+    pub(crate) fn with_reviewer(self, reviewer: Option<Reviewer>) -> Self {
+        Self { reviewer, ..self }
+    }
+
     /// Tells the observer that the run only validates settings.
     pub(crate) fn validation_only(self) -> Self {
         Self { is_validation: true, ..self }
@@ -180,6 +187,7 @@ impl<'a> PlaybookRun<'a> {
             inventory,
             token,
             listener,
+            reviewer,
             text,
             is_validation,
             keeps_sessions,
@@ -225,6 +233,7 @@ impl<'a> PlaybookRun<'a> {
             .map(|spec| operation::envelope(context, spec, &inventory));
         if let Some(envelope) = &mut own {
             envelope.id.clone_from(&id);
+            envelope.reviewer = reviewer;
         }
         let snapshot = own.as_ref().map(|envelope| SnapshotBeforeChange { context, envelope });
         let participation = match &snapshot {

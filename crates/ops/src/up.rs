@@ -9,7 +9,7 @@ use k3sup_rs_runner::RunSummary;
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose, ensure_success};
 use crate::snapshot::s3_checks;
 use crate::token::TokenStore;
-use crate::{Context, cluster_state, distribution};
+use crate::{Context, cluster_state, distribution, saved_plan};
 
 /// The playbook that brings a cluster up.
 pub const PLAYBOOK: &str = "site.yml";
@@ -38,9 +38,17 @@ pub async fn up(context: &Context) -> Result<UpOutcome, Failure> {
     let inventory = context.inventory()?;
     let file = if crate::kubernetes::is_enabled(&inventory) { "kubeconfig" } else { "etcdctl.env" };
     let is_first = !cluster_state::directory(&inventory.cluster_name)?.join(file).exists();
+    let mut reviewer = None;
+    if let Some(path) = &context.options.plan {
+        reviewer = Some(Box::pin(saved_plan::confirm(context, &inventory, path)).await?);
+    }
+    if let Some(path) = &context.options.save_plan {
+        Box::pin(saved_plan::save(context, &inventory, path)).await?;
+        return Ok(UpOutcome { inventory, credentials: None, is_first });
+    }
     Box::pin(s3_checks::before_up(context, &inventory)).await?;
     let run = PlaybookRun::new(PLAYBOOK, Purpose::Up).on(inventory.clone()).keeping_sessions();
-    let outcome = match run.run(context).await {
+    let outcome = match run.with_reviewer(reviewer).run(context).await {
         Err(failure) if failure.code == ExitCode::HostFailed && !context.options.check => {
             // The advice for an application that does not serve needs the kubeconfig of a new cluster.
             drop(Box::pin(store_after_failure(context, inventory)).await);

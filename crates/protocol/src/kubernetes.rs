@@ -457,6 +457,8 @@ pub struct ManifestReport {
     pub lost_storage: Vec<String>,
     /// The value for [`HelmReleaseSet::plain_installations`](crate::HelmReleaseSet::plain_installations).
     pub plain_installations: Vec<String>,
+    /// A hash of each existing object that would be changed or deleted. It covers secrets, and must not be shown.
+    pub live_digests: BTreeMap<String, ApiBody>,
     /// The error that ended the action.
     pub failure: Option<ApiError>,
 }

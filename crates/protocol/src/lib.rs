@@ -64,7 +64,7 @@ use crate::layout::K3sNode;
 pub const COMMAND: [&str; 2] = ["host", "--marker"];
 
 /// Version of this protocol; the executor refuses any other.
-pub const PROTOCOL_VERSION: u32 = 11;
+pub const PROTOCOL_VERSION: u32 = 12;
 
 /// One message to the executor.
 #[derive(Clone, Debug, Serialize, Deserialize)]

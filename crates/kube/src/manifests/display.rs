@@ -1,8 +1,14 @@
 //! Prepares objects for comparison and for diffs.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use k3sup_rs_cluster::logs::is_credential_name;
+use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::secret::MASK;
+use k3sup_rs_protocol::ApiBody;
 use serde_json::Value as Json;
+
+use super::normalizing::remove;
 
 /// The metadata that the API server maintains.
 const SERVER_METADATA: [&str; 6] =
@@ -21,6 +27,16 @@ pub(super) fn comparable(object: &Json) -> Json {
         metadata.retain(|key, _| !SERVER_METADATA.contains(&key.as_str()));
     }
     object
+}
+
+/// Returns a hash of what people may have changed in `live`. An autoscaler may set the replicas that its `manifest` leaves open.
+pub(super) fn live_digest(live: &Json, manifest: &Json) -> ApiBody {
+    let mut object = comparable(live);
+    if manifest.pointer("/spec/replicas").is_none() {
+        remove(&mut object, "/spec", "replicas");
+    }
+    object.sort_all_objects();
+    ApiBody(STANDARD.encode(Sha256::digest(object.to_string().as_bytes())))
 }
 
 /// Masks the values of `object` if it is a Secret. Those that differ from the same key in `earlier`

@@ -1,14 +1,16 @@
 //! Compares the manifests with the cluster, by letting the API server apply them in a dry run.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use k3sup_rs_protocol::{ApiError, ManifestReport, ManifestSet, ObjectChange, ObjectChangeKind};
+use k3sup_rs_protocol::{
+    ApiBody, ApiError, ManifestReport, ManifestSet, ObjectChange, ObjectChangeKind,
+};
 use serde_json::Value as Json;
 
 use super::charts::{self, JobState};
 use super::consequences::{self, Changes, Edit};
-use super::display::{comparable, sides};
+use super::display::{comparable, live_digest, sides};
 use super::ledger::{self, Ledger};
 use super::listing::{CONCURRENCY, Found, find_all};
 use super::prediction::{DryRun, Preparation, dry_run, dry_run_replacement, predict};
@@ -19,7 +21,7 @@ use super::resolving::resolve;
 use super::takeover::SharedObjects;
 use super::{Desired, deleted_claims, handover, is_invalid, readers, services, text, uid};
 use crate::client::is_transient;
-use crate::discovery::Discovery;
+use crate::discovery::{Discovery, ObjectName};
 use crate::{Client, ClusterObjects, escape};
 
 /// A namespace that every cluster has, and whose objects a manifest is unlikely to collide with.
@@ -42,6 +44,22 @@ struct Comparison<'a> {
     rejection: Option<Rejection>,
     preparation: Option<Preparation>,
     lacks_namespace: bool,
+}
+
+/// Returns the name and the digest of each live object that is to be edited or deleted.
+fn live_digests(
+    comparisons: &[Comparison<'_>],
+    stale: &[StaleObject],
+) -> BTreeMap<String, ApiBody> {
+    let edited = comparisons.iter().filter(|it| it.differs());
+    let edited =
+        edited.filter_map(|it| Some((&it.desired.name, it.live.as_ref()?, &it.desired.object)));
+    let deleted =
+        stale.iter().filter(|it| it.is_deleted()).map(|it| (&it.name, &it.live, &Json::Null));
+    let digest = |(name, live, manifest): (&ObjectName, _, _)| {
+        (name.to_string(), live_digest(live, manifest))
+    };
+    edited.chain(deleted).map(digest).collect()
 }
 
 /// Returns the objects that differ from the manifests, or have left them.
@@ -111,6 +129,8 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
             report.changes.push(without_diff(name.to_string(), ObjectChangeKind::Invalid(message)));
         }
     }
+    report.live_digests = live_digests(&comparisons, &stale);
+    report.live_digests.extend(releases.live_digests);
     report.changes.extend(stale.iter().filter_map(StaleObject::change));
     report.warnings.extend(stale.iter().filter_map(|object| object.message("would be deleted")));
     let is_complete = !stale.iter().any(StaleObject::is_postponed);

@@ -15,7 +15,8 @@ use k3sup_rs_protocol::health::Applications;
 use k3sup_rs_protocol::k3s::flags;
 use k3sup_rs_protocol::layout::Role;
 use k3sup_rs_protocol::{
-    ApiAnswer, ApiQuery, Change, FileContent, ObjectChange, ObjectChangeKind, Read, ReadResult,
+    ApiAnswer, ApiBody, ApiQuery, Change, FileContent, ObjectChange, ObjectChangeKind, Read,
+    ReadResult,
 };
 use k3sup_rs_runner::execution::job::ItemStage;
 use k3sup_rs_runner::hosts::host::HostRun;
@@ -42,6 +43,10 @@ pub(super) struct Forecast {
     pub(super) lost_storage: Vec<String>,
     /// The applications, if the API has listed them.
     pub(super) applications: Option<Applications>,
+    /// A hash of each object that the run changes, as it is now.
+    pub(super) live_digests: BTreeMap<String, ApiBody>,
+    /// The hashes of the local files that running nodes get, by their paths there.
+    pub(super) uploads: BTreeMap<String, BTreeSet<String>>,
     /// The new content of [`overrides_path`], by the index of each adopted node on which it changes.
     overrides: BTreeMap<usize, Map<String, Json>>,
 }
@@ -120,6 +125,7 @@ impl Forecast {
                     if let ItemStage::Planned(_, planned) = &item.stage
                         && planned.is_reported_as_changed()
                     {
+                        self.add_uploads(&planned.plan.changes);
                         if restarts(step) {
                             restarting.insert(job.owner);
                             self.add_changes(run, job.owner, &planned.plan.changes);
@@ -166,6 +172,15 @@ impl Forecast {
                         self.plan.drift.entry(text).or_default().push(host.name().to_owned());
                     }
                 }
+            }
+        }
+    }
+
+    fn add_uploads(&mut self, changes: &[Change]) {
+        for change in changes {
+            if let Change::PutFile { path, content: FileContent::Local { sha256, .. }, .. } = change
+            {
+                self.uploads.entry(path.clone()).or_default().insert(sha256.clone());
             }
         }
     }
@@ -330,6 +345,7 @@ async fn object_changes(run: &mut Run<'_>, forecast: &mut Forecast) -> Vec<Objec
             Some(ReadResult::Kubernetes(ApiAnswer::Manifests(report))) => {
                 changes.extend_from_slice(&report.changes);
                 forecast.lost_storage.clone_from(&report.lost_storage);
+                forecast.live_digests.clone_from(&report.live_digests);
             }
             Some(ReadResult::Kubernetes(ApiAnswer::Changes(found))) => {
                 changes.extend_from_slice(found);

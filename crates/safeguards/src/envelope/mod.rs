@@ -16,6 +16,7 @@
 
 mod agent_settings;
 mod applied;
+mod fingerprint;
 pub(crate) mod forecast;
 mod git;
 mod goal;
@@ -38,6 +39,7 @@ mod unfinished;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use fingerprint::{Fingerprint, Review, Reviewer};
 use futures::future::LocalBoxFuture;
 pub use history::OperationRecord;
 pub(crate) use identify::identify;
@@ -91,6 +93,8 @@ pub struct Envelope {
     pub assume_yes: bool,
     /// The cluster that the user expects the hosts to record, instead of the inventory's.
     pub from_cluster: Option<String>,
+    /// Sees the plan before any rule does.
+    pub reviewer: Option<Reviewer>,
     state: Mutex<State>,
 }
 
@@ -145,6 +149,7 @@ impl Envelope {
             keeps_changes: false,
             assume_yes: false,
             from_cluster: None,
+            reviewer: None,
             state: Mutex::default(),
         }
     }

@@ -23,7 +23,7 @@ use super::history::format_time;
 use super::observation::{Depth, Observation, observe};
 use super::recording::now_unix_s;
 use super::spec::SettingsPolicy;
-use super::{Envelope, agent_settings, project};
+use super::{Envelope, Review, agent_settings, fingerprint, project};
 use crate::cluster_variables::complete_cluster_variables;
 use crate::node::settings_of;
 use crate::observe::ClusterRun as _;
@@ -53,13 +53,21 @@ pub(super) async fn review(
         let state = envelope.state.lock();
         (state.history.applied.clone(), state.digest_key.clone(), state.observed.installed.clone())
     };
-    let Forecast { mut plan, losses, shared_setting_hosts, lost_storage, applications, .. } =
-        if let Some(playbook) = playbook {
-            forecast(run, playbook, &installed).await
-        } else {
-            read_templates(run, envelope).await;
-            Forecast::default()
-        };
+    let Forecast {
+        mut plan,
+        losses,
+        shared_setting_hosts,
+        lost_storage,
+        applications,
+        live_digests,
+        uploads,
+        ..
+    } = if let Some(playbook) = playbook {
+        forecast(run, playbook, &installed).await
+    } else {
+        read_templates(run, envelope).await;
+        Forecast::default()
+    };
     let mut current = AppliedRecord {
         commit: Commit::of(&run.fleet.directory),
         ..capture(run, &envelope.inventory, &key)
@@ -97,6 +105,12 @@ pub(super) async fn review(
         playbook.map_or(Ok(()), |_| agent_settings::plan_restarts(run, envelope, &mut plan));
     if !plan.is_empty() {
         run.context.sinks.lock().report.plan(&plan);
+    }
+    if let Some(reviewer) = &envelope.reviewer {
+        let fingerprint = fingerprint::of(run, envelope, &live_digests, &uploads);
+        let operations = envelope.state.lock().history.operations.clone();
+        let commit = current.commit.as_ref().map(ToString::to_string);
+        reviewer(Review { plan: plan.clone(), fingerprint, commit, operations })?;
     }
     let mut slips = find_slips(run, &difference, losses, plan.is_destructive, target);
     slips.extend(lost_retention.into_iter().flatten());
@@ -232,7 +246,7 @@ async fn read_templates(run: &mut Run<'_>, envelope: &Envelope) {
     run.context.is_muted.set(false);
 }
 
-fn capture(run: &Run<'_>, inventory: &Inventory, key: &DigestKey) -> AppliedRecord {
+pub(super) fn capture(run: &Run<'_>, inventory: &Inventory, key: &DigestKey) -> AppliedRecord {
     let mut hosts = run.hosts_with_vars();
     hosts.retain(|(host, _)| host.role.is_some() && host.facts.is_some() && !host.is_read_only);
     let hosts = hosts.into_iter().map(|(host, vars)| (host.name, vars)).collect();

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use k3sup_rs_core::secret::MASK;
-use k3sup_rs_protocol::{ApiError, HelmRelease, ManifestReport, ObjectChange, ObjectChangeKind};
+use k3sup_rs_protocol::{
+    ApiBody, ApiError, HelmRelease, ManifestReport, ObjectChange, ObjectChangeKind,
+};
 use serde_json::Value as Json;
 
 use super::helm::{self, Helm};
@@ -47,6 +49,7 @@ impl Releases<'_> {
             report.changes.extend(part.changes);
             report.warnings.extend(part.warnings);
             report.plain_installations.extend(part.plain_installations);
+            report.live_digests.extend(part.live_digests);
         }
         drop(helm);
         let stale = self.stale(staying).await?;
@@ -76,6 +79,7 @@ impl Releases<'_> {
         }
         let history = self.history(&name).await?;
         report.changes.push(summary(release, &history));
+        report.live_digests.insert(name.to_string(), ApiBody(history.last_revision().to_string()));
         let preview = async {
             report.warnings.extend(check_state(release, &history)?);
             let Some(helm) = helm else {

@@ -30,7 +30,12 @@ impl Default for DigestKey {
 }
 
 impl DigestKey {
-    fn digest(&self, text: &str) -> String {
+    /// Returns a key for hosts that record none yet, from a `secret` that only they know.
+    pub(super) fn derived_from(secret: String) -> Self {
+        Self { key: secret }
+    }
+
+    pub(super) fn digest(&self, text: &str) -> String {
         let mac =
             Hmac::<Sha256>::new_from_slice(self.key.as_bytes()).ok().filter(|_| !text.is_empty());
         let bytes = mac.map(|mac| mac.chain_update(text).finalize().into_bytes());
@@ -155,6 +160,12 @@ impl AppliedRecord {
         let essence = |input: &Input| (input.essence(), input.hosts.clone());
         self.hosts == other.hosts
             && self.inputs.iter().map(essence).eq(other.inputs.iter().map(essence))
+    }
+
+    /// Returns the name of each setting, with the digest and the hosts of one of its values.
+    pub(super) fn settings(&self) -> impl Iterator<Item = (&str, String)> {
+        let settings = self.of_kind(InputKind::Setting);
+        settings.map(|it| (it.name.as_str(), format!("{} {:?}", it.digest, it.hosts)))
     }
 
     fn of_kind(&self, kind: InputKind) -> impl Iterator<Item = &Input> {
