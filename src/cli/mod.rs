@@ -77,7 +77,7 @@ Examples:
   k3sup-rs up -i inventories/lab.yaml  try it on simulated hosts, without root or Kubernetes
 
 Exit codes: 0 ok, 1 error, 2 host failed, 4 unreachable, 5 bad input, 6 refused as unsafe,
-7 --check found changes, 8 locked, 9 declined, 130 interrupted.";
+7 --check found changes, 8 locked or plan outdated, 9 declined, 10 stopped at its deadline, 130 interrupted.";
 
 /// Install and operate highly available Kubernetes clusters over SSH: K3s or upstream Kubernetes
 #[derive(Debug, Parser)]
@@ -277,6 +277,9 @@ fn report_result(result: Result<(), Failure>) -> u8 {
                 // The preview has succeeded. Its exit code only tells scripts the result.
                 Some(result) if failure.code == ExitCode::WouldChange => {
                     output::error(&format!("note: this was only a check; {result}"));
+                }
+                Some(result) if failure.code == ExitCode::Postponed => {
+                    output::error(&format!("note: {result}"));
                 }
                 _ => output::error(&text),
             }

@@ -3,7 +3,7 @@
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_ops::maintenance::{OsUpgradeRequest, upgrade_os};
 
-use super::options::{DrainArgs, VerificationArgs};
+use super::options::{DeadlineArgs, DrainArgs, VerificationArgs};
 use super::playbook::{self, RunArgs};
 
 /// Subcommands of `os`.
@@ -20,6 +20,7 @@ Examples:
   k3sup-rs os upgrade --check       show which hosts have upgrades
   k3sup-rs os upgrade               upgrade one host at a time, rebooting if needed
   k3sup-rs os upgrade --no-reboot   reboot later with `k3sup-rs reboot`
+  k3sup-rs os upgrade --yes --deadline 05:30   leave the hosts that do not fit to the next night
 
 Supports apt, dnf and apk. Hosts that are up to date are skipped. The run stops at the first host
 that does not come back.")]
@@ -31,6 +32,8 @@ pub(crate) struct Upgrade {
     #[command(flatten)]
     run: RunArgs,
     #[command(flatten)]
+    deadline: DeadlineArgs,
+    #[command(flatten)]
     verification: VerificationArgs,
     #[command(flatten)]
     drain: DrainArgs,
@@ -40,7 +43,7 @@ pub(crate) struct Upgrade {
 pub(crate) async fn run(command: Command) -> Result<(), Failure> {
     let Command::Upgrade(args) = command;
     upgrade_os(
-        &args.run.context_with(&[&args.verification, &args.drain]),
+        &args.run.context_with(&[&args.deadline, &args.verification, &args.drain]),
         OsUpgradeRequest { no_reboot: args.no_reboot },
     )
     .await?;

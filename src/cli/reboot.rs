@@ -3,7 +3,7 @@
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_ops::maintenance::{RebootRequest, reboot};
 
-use super::options::{DrainArgs, VerificationArgs};
+use super::options::{DeadlineArgs, DrainArgs, VerificationArgs};
 use super::playbook::{self, RunArgs};
 
 /// Arguments of `reboot`.
@@ -29,6 +29,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     run: RunArgs,
     #[command(flatten)]
+    deadline: DeadlineArgs,
+    #[command(flatten)]
     verification: VerificationArgs,
     #[command(flatten)]
     drain: DrainArgs,
@@ -38,7 +40,10 @@ pub(crate) struct Args {
 pub(crate) async fn run(mut args: Args) -> Result<(), Failure> {
     let all = args.all || !args.nodes.is_empty();
     args.run.limit_to(&args.nodes);
-    reboot(&args.run.context_with(&[&args.verification, &args.drain]), RebootRequest { all })
-        .await?;
+    reboot(
+        &args.run.context_with(&[&args.deadline, &args.verification, &args.drain]),
+        RebootRequest { all },
+    )
+    .await?;
     playbook::print_next_step(&args.run, "To check the nodes:", "status")
 }

@@ -5,7 +5,7 @@ use k3sup_rs_core::risk::Risk;
 use k3sup_rs_ops::restore::{RestoreOutcome, undo_upgrade};
 use k3sup_rs_ops::upgrade::{FollowUp, UpgradeRequest, upgrade};
 
-use super::options::{DrainArgs, VerificationArgs};
+use super::options::{DeadlineArgs, DrainArgs, VerificationArgs};
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 
@@ -33,7 +33,7 @@ pub(crate) struct Args {
     pub(crate) to: Option<String>,
     /// Undo the last upgrade, or the last one from the release in --to. This interrupts the applications, and
     /// reverts all changes to the cluster's objects since then
-    #[arg(long, conflicts_with_all = ["no_snapshot", "allow_removed_apis"])]
+    #[arg(long, conflicts_with_all = ["no_snapshot", "allow_removed_apis", "deadline"])]
     rollback: bool,
     /// Undo it although `certificate rotate-ca` has run since, whose former CAs then count again on K3s
     #[arg(long, requires = "rollback")]
@@ -47,6 +47,8 @@ pub(crate) struct Args {
     /// Run options
     #[command(flatten)]
     pub(crate) run: RunArgs,
+    #[command(flatten)]
+    deadline: DeadlineArgs,
     #[command(flatten)]
     verification: VerificationArgs,
     #[command(flatten)]
@@ -72,7 +74,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
         switches.into_iter().filter(|(is_set, _)| *is_set).map(|(_, variable)| variable.to_owned());
     let context = args
         .run
-        .context_with(&[&args.verification, &args.drain])
+        .context_with(&[&args.deadline, &args.verification, &args.drain])
         .with_options(|options| options.extra_vars.extend(variables));
     let follow_up = upgrade(&context, &UpgradeRequest { to: args.to }).await?;
     match follow_up.filter(|_| args.run.output == Format::Text) {

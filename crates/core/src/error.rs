@@ -28,6 +28,8 @@ pub enum ExitCode {
     Locked = 8,
     /// The user declined a confirmation prompt.
     Declined = 9,
+    /// The command has stopped at its deadline. The cluster is healthy, and the next run continues.
+    Postponed = 10,
     /// Interrupted by a signal.
     Interrupted = 130,
 }

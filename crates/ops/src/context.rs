@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
@@ -72,6 +73,8 @@ pub struct RunOptions {
     pub save_plan: Option<PathBuf>,
     /// The file with the plan that `up` applies. If that no longer holds, `up` changes nothing.
     pub plan: Option<PathBuf>,
+    /// The time by which `upgrade`, `reboot` and `os upgrade` are to be finished. They leave further nodes to the next run.
+    pub deadline: Option<SystemTime>,
 }
 
 impl RunOptions {
@@ -102,6 +105,7 @@ impl RunOptions {
             from_cluster: None,
             save_plan: None,
             plan: None,
+            deadline: None,
         }
     }
 

@@ -28,6 +28,7 @@ pub(crate) fn envelope(
     let mut envelope = Envelope::new(spec, journal::new_run_id().0, inventory.clone());
     envelope.accepted_risks.clone_from(&context.options.accepted_risks);
     envelope.keeps_changes = context.options.keep_changes;
+    envelope.deadline = context.options.deadline;
     envelope.assume_yes = context.options.assume_yes;
     envelope.from_cluster.clone_from(&context.options.from_cluster);
     envelope

@@ -104,6 +104,9 @@ async fn upgrade_nodes(
         return Err(Problem::new(message, remedy).nothing_changed().into());
     }
     if !options.check {
+        if has_work {
+            operation.envelope.require_time_for("the upgrade")?;
+        }
         let target_nodes = options.limit.as_deref().unwrap_or("all nodes");
         let target_version = target
             .kubernetes

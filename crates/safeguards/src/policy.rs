@@ -270,7 +270,9 @@ impl<'a> Hooks<'a> for Policy<'a> {
 
     async fn after_wave(run: &mut Run<'a>) -> Result<(), Failure> {
         run.policy.spare_hosts.clear();
-        Box::pin(transaction::after_wave(run)).await
+        Box::pin(transaction::after_wave(run)).await?;
+        envelope::deadline::after_wave(run);
+        Ok(())
     }
 
     async fn after_play(run: &mut Run<'a>) {

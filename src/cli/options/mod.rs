@@ -1,11 +1,13 @@
 //! Options that several commands share.
 
 mod consent;
+mod deadline;
 mod drain;
 mod inventory;
 mod values;
 
 pub(super) use consent::{ReviewArgs, SafetySnapshotArgs, StrandedDataArgs, VerificationArgs};
+pub(super) use deadline::DeadlineArgs;
 pub(super) use drain::{DrainArgs, DrainForceArgs};
 pub(super) use inventory::InventoryArgs;
 use k3sup_rs_ops::RunOptions;

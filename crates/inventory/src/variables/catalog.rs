@@ -349,6 +349,8 @@ const OPERATIONS: &[Variable] = &[
     variable("maintenance_timeout", Seconds,
         "How long a node waits for those conditions, and for Longhorn and Ceph; 0 refuses at once")
         .default_value("1800").kubernetes(),
+    variable("maintenance_node_time", Seconds, "How long `--deadline` expects a node to take, at least")
+        .default("1.5 times the slowest node of the command's last run, or else 300").on(SERVERS).only_for("upgrade"),
     variable("hooks", Record(HOOK_KEYS), "Commands that run around each restart or reboot of a node")
         .lenient(),
     variable("agent_batch", POSITIVE, "The number of running agents to restart or upgrade at once")

@@ -83,6 +83,7 @@ settings! {
     loadbalancer_ports: Vec<u16>,
     loadbalancer_vip: Option<String>,
     maintenance_ignore: Vec<String>,
+    maintenance_node_time: Option<u64>,
     maintenance_timeout: Option<u64>,
     manifests_no_wait: Vec<String>,
     manifests_timeout: Option<u64>,

@@ -52,6 +52,9 @@ pub struct OperationRecord {
     /// The hosts that an unfinished `restart` or `reboot --all` has completed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) finished_hosts: Vec<String>,
+    /// The time that the slowest node of a rolling maintenance has taken, in seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) longest_turn_s: Option<u64>,
 }
 
 impl OperationRecord {

@@ -16,6 +16,7 @@
 
 mod agent_settings;
 mod applied;
+pub(crate) mod deadline;
 mod fingerprint;
 pub(crate) mod forecast;
 mod git;
@@ -38,6 +39,7 @@ mod tests;
 mod unfinished;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
 
 pub use fingerprint::{Fingerprint, Review, Reviewer};
 use futures::future::LocalBoxFuture;
@@ -93,6 +95,8 @@ pub struct Envelope {
     pub assume_yes: bool,
     /// The cluster that the user expects the hosts to record, instead of the inventory's.
     pub from_cluster: Option<String>,
+    /// The time by which a rolling maintenance is to be finished.
+    pub deadline: Option<SystemTime>,
     /// Sees the plan before any rule does.
     pub reviewer: Option<Reviewer>,
     state: Mutex<State>,
@@ -119,6 +123,7 @@ struct State {
     /// The same from the reads of the plan, which spare a run without changes its own.
     forecast_applications: Option<Applications>,
     expectation: Expectation,
+    turns: deadline::Turns,
     /// The hosts whose disruption is complete.
     disrupted: BTreeSet<String>,
     /// The hosts that have left the run because a task for the manifests has failed, which is no fault of theirs.
@@ -149,6 +154,7 @@ impl Envelope {
             keeps_changes: false,
             assume_yes: false,
             from_cluster: None,
+            deadline: None,
             reviewer: None,
             state: Mutex::default(),
         }

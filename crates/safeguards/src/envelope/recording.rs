@@ -67,6 +67,7 @@ impl Envelope {
             is_unfinished: exit != Some(ExitCode::Ok) && !is_undone,
             commit: state.inputs.as_ref().and_then(|it| Some(it.commit.as_ref()?.to_string())),
             changes: state.plan.lines().into_iter().take(CHANGES_MAX).collect(),
+            longest_turn_s: state.turns.longest_s,
             finished_hosts: started
                 .filter(|_| exit != Some(ExitCode::Ok))
                 .map_or_default(|it| it.finished_hosts.clone()),

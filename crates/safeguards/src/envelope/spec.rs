@@ -182,6 +182,11 @@ impl OperationSpec {
         self.effects.contains(&StopsNodes)
     }
 
+    /// Returns whether the command can stop between two nodes, and sees in its next run which are left.
+    pub(super) fn takes_deadline(&self) -> bool {
+        matches!(self.restarts, Restarts::All(RestartKind::Reboot | RestartKind::NewBinary))
+    }
+
     /// Returns whether the hosts' history lists the command.
     pub(super) fn is_recorded(&self) -> bool {
         self.resume != Resume::Unneeded

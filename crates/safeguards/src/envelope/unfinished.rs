@@ -91,6 +91,7 @@ pub(super) fn find(run: &Run<'_>, history: &History) -> Vec<Unfinished> {
         let Some(spec) = spec.filter(|_| !is_repeated) else { continue };
         let state = match operation.exit {
             Some(code) if code == ExitCode::Interrupted as u8 => ", and it was interrupted",
+            Some(code) if code == ExitCode::Postponed as u8 => ", and it stopped at its deadline",
             Some(_) => ", and it failed",
             None if may_be_running(run, operation) => ", and may still be running it",
             None => "",

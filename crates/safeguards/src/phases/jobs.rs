@@ -6,10 +6,17 @@ use super::api_servers::check_spare;
 use super::bootstrap::bootstrap_plan_changed;
 use super::quorum::check_safety;
 use super::serial_restart::{can_run_serially, execute_serially};
+use crate::envelope::deadline;
 use crate::observe::ClusterRun as _;
 use crate::{Run, transaction};
-use k3sup_rs_runner::execution::job::Job;
+use k3sup_rs_runner::execution::job::{ItemStage, Job};
 use k3sup_rs_runner::hooks::{PlannedStep, Review};
+
+/// A command that only looks, such as the one that lists outdated packages, is not reported as a change.
+fn changes(job: &Job) -> bool {
+    let mut stages = job.items.iter().map(|item| &item.stage);
+    stages.any(|stage| matches!(stage, ItemStage::Planned(_, it) if it.is_reported_as_changed()))
+}
 
 pub(crate) async fn review(
     run: &mut Run<'_>,
@@ -17,6 +24,11 @@ pub(crate) async fn review(
     jobs: &mut Vec<Job>,
 ) -> Result<Review, Failure> {
     let PlannedStep { step, vars, hosts, is_whole } = task;
+    if !run.policy.transactions.is_driving {
+        let changing: Vec<usize> =
+            jobs.iter().filter(|job| changes(job)).map(|job| job.target).collect();
+        deadline::before_change(run, &changing, false)?;
+    }
     check_spare(run, step, jobs).await?;
     let is_judged = transaction::applies(run);
     if is_judged {

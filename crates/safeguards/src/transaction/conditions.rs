@@ -258,6 +258,7 @@ fn wait<'a>(
                 }
                 return Ok(());
             }
+            crate::envelope::deadline::require_time(run, &[index])?;
             if !waiter.retry(&*run.context, &first.message).await? {
                 return Err(refusal(run, &host, &settings, &due));
             }

@@ -16,7 +16,7 @@ use super::node::{Kind, Node, Setback};
 use super::stage::{Stage, StepFailure};
 use super::{api, applies, batches, conditions, drains, drop_ins, metadata, rollout, steps};
 use crate::Run;
-use crate::envelope::progress;
+use crate::envelope::{deadline, progress};
 
 /// The disruption of the nodes of one wave.
 pub(super) struct Driver<'a, 'c, 'p> {
@@ -31,6 +31,7 @@ impl Driver<'_, '_, '_> {
     /// A node skips the steps after the one at which it fails, until the last.
     async fn disrupt(&mut self) -> Result<(), Failure> {
         self.wait_for_conditions().await?;
+        deadline::before_change(self.stage.run, &self.hosts(Node::restarts), true)?;
         self.observe_baseline().await?;
         self.refuse_impossible_drains().await?;
         self.require_spare_capacity().await?;

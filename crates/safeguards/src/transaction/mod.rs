@@ -83,7 +83,7 @@ pub(crate) struct Transactions {
     /// Whether every node that got new settings has verifiably returned to its previous ones.
     pub(crate) is_undone: bool,
     /// Whether the current task is one of the driver's.
-    is_driving: bool,
+    pub(crate) is_driving: bool,
     /// Whether the run disrupts no node, and its objects may repair the harm of an earlier run. That
     /// harm is then judged after the last play.
     pub(crate) judges_last: bool,
