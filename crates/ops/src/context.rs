@@ -75,6 +75,8 @@ pub struct RunOptions {
     pub plan: Option<PathBuf>,
     /// The time by which `upgrade`, `reboot` and `os upgrade` are to be finished. They leave further nodes to the next run.
     pub deadline: Option<SystemTime>,
+    /// The releases that `upgrade` installs on its way, instead of the newest of each minor version.
+    pub upgrade_via: Vec<String>,
 }
 
 impl RunOptions {
@@ -106,6 +108,7 @@ impl RunOptions {
             save_plan: None,
             plan: None,
             deadline: None,
+            upgrade_via: Vec::new(),
         }
     }
 

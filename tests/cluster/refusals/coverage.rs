@@ -90,7 +90,7 @@ const OTHERS: &[(&str, &[Reason])] = &[
     ("ops/src/snapshot/s3_checks.rs", &[NeedsAnotherCluster; 2]),
     ("ops/src/snapshot/selection.rs", &[FollowedIn("latest_never_stands_for_an_older_snapshot")]),
     ("ops/src/token/policy.rs", &[NeedsK3s, NeedsDamage]),
-    ("ops/src/upgrade.rs", &[NeedsK3s]),
+    ("ops/src/upgrade/mod.rs", &[NeedsK3s]),
     ("ops/src/volume/leaving.rs", &[FollowedIn("remove_leaves_the_files"), NeedsPods, NeedsPods]),
     ("ops/src/volume/rehearsal.rs", &[NeedsPods]),
     ("ops/src/volume/restore.rs", &[FollowedIn("one_claim_is_restored")]),

@@ -129,6 +129,32 @@ impl ReleaseDownloader {
         Err(http_error(url, format!("the channel redirects to {location}, which is not a version")))
     }
 
+    /// Returns the version that the file at `url` names.
+    pub async fn read_version(&self, url: &str) -> Result<String, DownloadError> {
+        let version = self.short_text(url).await?.trim().to_owned();
+        let is_version = version.starts_with('v') && is_safe_version(&version);
+        is_version.then_some(version).ok_or_else(|| http_error(url, "it names no version"))
+    }
+
+    async fn short_text(&self, url: &str) -> Result<String, DownloadError> {
+        let mut response = self.follow_redirects(url).await?;
+        let read = async {
+            let mut bytes = Vec::new();
+            while let Some(chunk) =
+                response.chunk().await.map_err(|error| http_error(url, root_cause(&error)))?
+            {
+                if bytes.len() + chunk.len() > SUMS_BYTES_MAX {
+                    return Err(http_error(url, "cannot read the response: length limit exceeded"));
+                }
+                bytes.extend_from_slice(&chunk);
+            }
+            Ok(bytes)
+        };
+        let bytes = timeout(STEP_TIMEOUT, read).await;
+        let bytes = bytes.map_err(|_| http_error(url, "the request timed out"))??;
+        Ok(String::from_utf8_lossy_owned(bytes))
+    }
+
     /// Returns the path of a release file, downloading it unless it is cached. With `check`,
     /// nothing is downloaded, and `None` means that a real run would download it.
     pub async fn fetch_release_file(
@@ -192,26 +218,7 @@ impl ReleaseDownloader {
     /// Returns the SHA-256 of `file` from a list in `sha256sum` format, or from a file with only
     /// that checksum.
     pub async fn checksum(&self, url: &str, file: &str) -> Result<String, DownloadError> {
-        let mut response = self.follow_redirects(url).await?;
-        let read = async {
-            let mut bytes = Vec::new();
-            while let Some(chunk) =
-                response.chunk().await.map_err(|error| http_error(url, root_cause(&error)))?
-            {
-                if bytes.len() + chunk.len() > SUMS_BYTES_MAX {
-                    return Err(http_error(
-                        url,
-                        "cannot read the checksum list: length limit exceeded",
-                    ));
-                }
-                bytes.extend_from_slice(&chunk);
-            }
-            Ok(bytes)
-        };
-        let bytes = timeout(STEP_TIMEOUT, read)
-            .await
-            .map_err(|_| http_error(url, "the request timed out"))??;
-        let text = String::from_utf8_lossy(&bytes);
+        let text = self.short_text(url).await?;
         let checksum_in_line = |line: &str| {
             let Some((sum, name)) = line.trim().split_once(char::is_whitespace) else {
                 return (line.trim() == text.trim()).then(|| line.trim().to_owned());

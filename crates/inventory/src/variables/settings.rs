@@ -74,6 +74,7 @@ settings! {
     k3s_selinux: bool,
     k3s_version: Json,
     kubelet_config: Map<String, Json>,
+    kubernetes_artifact_url: String,
     kubernetes_bin_dir: Json,
     kubernetes_dns: bool,
     kubernetes_version: Option<String>,

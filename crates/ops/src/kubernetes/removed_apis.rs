@@ -1,4 +1,4 @@
-//! Refuses an upgrade that would take away an API that clients still use.
+//! Refuses an upgrade that would take away an API that is still in use.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,11 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_inventory::Inventory;
 use k3sup_rs_kube::Client;
-use k3sup_rs_kube::removed_apis::in_use;
+use k3sup_rs_kube::removed_apis::{applied, in_use};
+use k3sup_rs_protocol::ApiError;
 use k3sup_rs_runner::reach::InventoryConnector;
 
-/// Asks every API server which of the APIs that `version` removes it has served since its start.
+/// Asks every API server which of the APIs that `version` removes it has served since its start, and the first for the objects that were applied in them.
 pub(crate) async fn check(
     inventory: &Inventory,
     connector: &InventoryConnector,
@@ -19,11 +20,18 @@ pub(crate) async fn check(
 ) -> Result<(), Failure> {
     let Some((_, minor)) = Version::parse(version).map(Version::major_minor) else { return Ok(()) };
     let mut apis = BTreeSet::new();
-    for host in super::api_servers(inventory) {
+    for (index, host) in super::api_servers(inventory).enumerate() {
+        let read = async |client: Client| {
+            let mut used = in_use(&client, minor).await?;
+            if index == 0 {
+                used.extend(applied(&client, minor).await?);
+            }
+            Ok(used)
+        };
         let used = match super::connect_to(inventory, connector, host).await {
-            Ok(client) => in_use(&Client::new(client), minor)
+            Ok(client) => read(Client::new(client))
                 .await
-                .map_err(|error| format!("{}: {error}", host.name)),
+                .map_err(|error: ApiError| format!("{}: {error}", host.name)),
             Err(failure) => Err(failure.message),
         };
         match used {
@@ -38,12 +46,16 @@ pub(crate) async fn check(
         return Ok(());
     }
     let message = format!(
-        "clients still use APIs that {version} removes:\n{}",
+        "APIs that {version} no longer has are still in use:\n{}",
         Vec::from_iter(apis).join("\n")
     );
     let restart =
         Remedy::restart("servers").because("an API server remembers a request until it restarts");
-    Err(refuse(message, Remedy::manual("migrate those clients").then(restart)))
+    Err(refuse(
+        message,
+        Remedy::manual("move those clients, manifests and charts to the APIs' successors")
+            .then(restart),
+    ))
 }
 
 fn refuse(message: String, remedy: Remedy) -> Failure {

@@ -5,8 +5,8 @@ use std::path::Path;
 use async_trait::async_trait;
 use k3sup_rs_builtin::current_release_path;
 use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
-use k3sup_rs_core::error::Failure;
-use k3sup_rs_distribution::release::program_version;
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_distribution::release::{ReleaseDownloader, program_version};
 use k3sup_rs_inventory::{Inventory, NodeSettings, has_extra};
 use k3sup_rs_protocol::layout::Layout;
 
@@ -28,7 +28,7 @@ impl Upgrade for Builtin {
         let own_version = k3sup_rs_core::version::current_version();
         let mut kubernetes = kubernetes::version(inventory);
         if let Some(to) = to.filter(|to| kubernetes.is_some() && !Path::new(to).is_file()) {
-            let release = select_kubernetes(inventory, to)?;
+            let release = select_kubernetes(inventory, to).await?;
             let follow_up =
                 (kubernetes.as_ref() != Some(&release)).then_some(FollowUp::UpdateInventory);
             kubernetes = Some(release);
@@ -71,9 +71,9 @@ impl Upgrade for Builtin {
     }
 }
 
-/// Makes the playbook install the Kubernetes release `to`, a version or a directory, and returns
-/// its version.
-fn select_kubernetes(inventory: &mut Inventory, to: &str) -> Result<String, Failure> {
+/// Makes the playbook install the Kubernetes release `to`, a version, a minor version or a directory,
+/// and returns its version.
+async fn select_kubernetes(inventory: &mut Inventory, to: &str) -> Result<String, Failure> {
     let is_name = to.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c));
     let version = if Path::new(to).is_dir() {
         let dir = std::fs::canonicalize(to).map_err(|error| bad_input(format!("{to}: {error}")))?;
@@ -89,6 +89,9 @@ fn select_kubernetes(inventory: &mut Inventory, to: &str) -> Result<String, Fail
         })?
     } else if is_name && Version::parse(to).is_some() {
         format!("v{}", to.trim_start_matches('v'))
+    } else if is_name && Version::parse(&format!("{to}.0")).is_some() {
+        inventory.set_extra("kubernetes_bin_dir", serde_json::Value::Null);
+        newest_release(inventory, to.trim_start_matches('v')).await?
     } else {
         return Err(bad_input(format!(
             "{to} is not a file, a directory or a version such as v1.34.3"
@@ -103,6 +106,18 @@ fn select_kubernetes(inventory: &mut Inventory, to: &str) -> Result<String, Fail
         .hint("to download the programs instead, add `-e '{kubernetes_bin_dir: null}'`"));
     }
     Ok(version)
+}
+
+/// Returns the newest patch release of `minor`, such as `1.34`.
+async fn newest_release(inventory: &Inventory, minor: &str) -> Result<String, Failure> {
+    let site = kubernetes::server_settings(inventory)
+        .map_or_default(NodeSettings::kubernetes_artifact_url);
+    let url = format!("{}/stable-{minor}.txt", site.trim_end_matches('/'));
+    let version = async { ReleaseDownloader::new("kubernetes")?.read_version(&url).await };
+    version.await.map_err(|error| {
+        let message = format!("cannot find the newest Kubernetes {minor}: {}", chain(&error));
+        Failure::new(ExitCode::Error, message)
+    })
 }
 
 /// Returns the version in the first server's `kubernetes_bin_dir`, if its programs run on this machine.

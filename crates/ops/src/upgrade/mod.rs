@@ -1,5 +1,7 @@
 //! Upgrades the nodes of a cluster, one server at a time.
 
+mod route;
+
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore};
 use k3sup_rs_core::advice::Remedy;
@@ -11,6 +13,8 @@ use k3sup_rs_protocol::view::ClusterView;
 use k3sup_rs_runner::reach::fleet;
 use k3sup_rs_safeguards::{Requirement, require_nodes};
 
+use self::route::Step;
+use crate::distribution::upgrade::UpgradeTarget;
 use crate::membership::refused;
 use crate::observer::Discard;
 use crate::operation::{Expectation, Operation, OperationRequest, OperationSpec};
@@ -51,24 +55,56 @@ pub async fn upgrade(
     request: &UpgradeRequest,
 ) -> Result<Option<FollowUp>, Failure> {
     let inventory = context.inventory()?;
+    let via = context.options.upgrade_via.iter().flat_map(|via| ["--via", via]);
     OperationRequest::new(context, OperationSpec::UPGRADE, &inventory)
-        .with_arguments(request.to.iter().flat_map(|to| ["--to", to]))
-        .run(async |operation| upgrade_nodes(operation, inventory, request).await)
+        .with_arguments(request.to.iter().flat_map(|to| ["--to", to]).chain(via))
+        .run(async |operation| upgrade_nodes(operation, &inventory, request).await)
         .await
 }
 
 async fn upgrade_nodes(
     operation: &Operation<'_>,
-    mut inventory: Inventory,
+    inventory: &Inventory,
     request: &UpgradeRequest,
 ) -> Result<Option<FollowUp>, Failure> {
     let context = operation.context;
     let options = &context.options;
+    let last = Step::resolve(context, inventory, request.to.as_deref()).await?;
+    let earlier = Box::pin(route::steps_before(context, inventory, &last)).await?;
+    let names: Vec<&str> = earlier.iter().map(Step::name).collect();
+    let through =
+        if names.is_empty() { String::new() } else { format!(", through {}", names.join(" and ")) };
+    let nodes = options.limit.as_deref().unwrap_or("all nodes");
+    let upgrade =
+        format!("{nodes} of cluster {} to {}{through}", inventory.cluster_name, last.name());
+    let question = format!("Upgrade {upgrade}?");
+
+    for (index, step) in earlier.iter().chain([&last]).enumerate() {
+        if !earlier.is_empty() {
+            context.progress(&format!(
+                "Step {} of {} to upgrade {upgrade}: {}",
+                index + 1,
+                earlier.len() + 1,
+                step.name()
+            ))?;
+        }
+        let start = (index == 0).then_some((&last.target, question.as_str()));
+        Box::pin(take_step(operation, step, start)).await?;
+    }
+    Ok(last.target.follow_up.filter(|_| !options.check && request.to.is_some()))
+}
+
+/// Installs one release. The first step gets the `start`: the final target, and the question.
+async fn take_step(
+    operation: &Operation<'_>,
+    Step { inventory, target }: &Step,
+    start: Option<(&UpgradeTarget, &str)>,
+) -> Result<(), Failure> {
+    let context = operation.context;
+    let options = &context.options;
     let distribution = distribution::select(inventory.distribution);
-    let target =
-        distribution.resolve_target(context, &mut inventory, request.to.as_deref()).await?;
-    let connector = context.connector(&inventory)?;
-    let view = server::wait_for_active(context, &inventory, &connector)
+    let connector = context.connector(inventory)?;
+    let view = server::wait_for_active(context, inventory, &connector)
         .await
         .map_err(|failure| {
             failure
@@ -76,27 +112,29 @@ async fn upgrade_nodes(
         })?
         .view;
     if let Some(version) = &target.version {
-        let nodes = versions(&inventory, &view, options.limit.as_deref(), version)?;
-        skew::check_version_skew(distribution.datastore(&inventory), &nodes)
+        let nodes = versions(inventory, &view, options.limit.as_deref(), version)?;
+        skew::check_version_skew(distribution.datastore(inventory), &nodes)
             .map_err(|finding| refused(&finding))?;
     }
-    let settings = kubernetes::server_settings(&inventory);
+    let settings = kubernetes::server_settings(inventory);
     let checks_apis = settings.is_some_and(NodeSettings::upgrade_check_apis);
     let saves_snapshot = settings.is_some_and(NodeSettings::upgrade_snapshot);
-    if let Some(version) = target.kubernetes.as_ref().filter(|_| checks_apis) {
-        kubernetes::removed_apis::check(&inventory, &connector, version).await?;
+    if let Some(version) =
+        start.and_then(|(last, _)| last.kubernetes.as_ref()).filter(|_| checks_apis)
+    {
+        kubernetes::removed_apis::check(inventory, &connector, version).await?;
     }
     let playbook = PlaybookRun::of(OperationSpec::UPGRADE, PLAYBOOK);
-    let has_work = has_work(&playbook, context, &inventory, &connector).await?;
+    let has_work = has_work(&playbook, context, inventory, &connector).await?;
     if has_work {
-        let job = read_only_job(&inventory, options.limit.as_deref(), &connector);
+        let job = read_only_job(inventory, options.limit.as_deref(), &connector);
         require_nodes(job, Requirement::Addresses, &mut Discard).await?;
         operation.check_restarts()?;
     }
     // Nothing deletes these snapshots, so a run that cannot start or has nothing to do saves none.
     let needs_snapshot = saves_snapshot && has_work;
     if needs_snapshot
-        && (distribution.datastore(&inventory) == SkewDatastore::Other || view.members.is_empty())
+        && (distribution.datastore(inventory) == SkewDatastore::Other || view.members.is_empty())
     {
         let message = "no snapshot is saved of SQLite or an external datastore";
         let backup = Remedy::manual("back up the datastore yourself");
@@ -105,24 +143,21 @@ async fn upgrade_nodes(
     }
     if !options.check {
         if has_work {
-            operation.envelope.require_time_for("the upgrade")?;
+            operation.envelope.require_time_for("the next node")?;
         }
-        let target_nodes = options.limit.as_deref().unwrap_or("all nodes");
-        let target_version = target
-            .kubernetes
-            .as_ref()
-            .or(target.version.as_ref())
-            .map_or("the inventory's K3s version", String::as_str);
-        let cluster = &inventory.cluster_name;
-        let question = format!("Upgrade {target_nodes} of cluster {cluster} to {target_version}?");
-        operation.begin_unchecked(&question).await?;
+        if let Some((_, question)) = start {
+            operation.begin_unchecked(question).await?;
+        }
         if needs_snapshot {
             save_snapshot(context).await?;
         }
     }
-    operation.expect(expected_release(&inventory, target.version, target.kubernetes));
-    playbook.on(inventory).run_to_success(context).await?;
-    Ok(target.follow_up.filter(|_| !options.check && request.to.is_some()))
+    operation.expect(expected_release(
+        inventory,
+        target.version.clone(),
+        target.kubernetes.clone(),
+    ));
+    playbook.on(inventory.clone()).run_to_success(context).await.map(drop)
 }
 
 /// Returns the expectation that the nodes run these versions, which are those of the first server.
