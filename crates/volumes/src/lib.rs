@@ -12,6 +12,7 @@ mod config;
 mod control_node;
 mod directory;
 mod download;
+mod extract;
 mod history;
 mod kubernetes;
 mod repository;
@@ -26,6 +27,7 @@ mod volume;
 
 pub use config::{Config, Mount, Settings};
 pub use control_node::{HostFile, RepositoryReader};
+pub use extract::Extraction;
 pub use history::{Backup, BackupChoice};
 pub use repository::{inspect, open};
 pub use request::Request;

@@ -6,7 +6,8 @@ use serde_json::{Value as Json, json};
 use crate::backup::{self, Consent, Scope};
 use crate::restic::Restic;
 use crate::{
-    Config, NodeState, RestoreOptions, Result, Storage, Volume, repository, restore, service,
+    Backup, Config, NodeState, RestoreOptions, Result, Storage, Volume, extract, repository,
+    restore, service,
 };
 
 /// A request to a node. It comes with its configuration, so it works before the node is installed.
@@ -15,7 +16,7 @@ use crate::{
 pub enum Request {
     /// Returns the [`NodeState`].
     State,
-    /// Returns the [`crate::Backup`]s in the repository, or null if there is none.
+    /// Returns the [`Backup`]s in the repository, or null if there is none.
     List,
     /// Returns the [`Storage`].
     Storage,
@@ -34,6 +35,8 @@ pub enum Request {
     },
     /// Returns a list of [`crate::Restoration`]s.
     Restore(Vec<Volume>, RestoreOptions),
+    /// Returns the [`crate::Extraction`] of a path in a backup's volume.
+    Extract(Box<Backup>, String),
 }
 
 impl Request {
@@ -65,6 +68,7 @@ impl Request {
                 }
                 json!(state)
             }
+            Self::Extract(backup, path) => json!(extract::run(config, backup, path).await?),
             Self::Restore(volumes, options) => json!(restore::run(config, volumes, options).await?),
         })
     }

@@ -1,10 +1,12 @@
 //! `k3sup-rs volume`: lists, backs up and restores the files of local volumes.
 
+use std::path::PathBuf;
+
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ops::journal::now_unix_s;
 use k3sup_rs_ops::units;
 use k3sup_rs_ops::volume::{
-    self, Backup, BackupRequest, VolumeList, VolumeReport, VolumeRestoreRequest,
+    self, Backup, BackupRequest, VolumeFetchRequest, VolumeList, VolumeReport, VolumeRestoreRequest,
 };
 use k3sup_rs_terminal::table::{render, table};
 
@@ -44,6 +46,12 @@ Examples:
   k3sup-rs volume restore shop/data --backup 4f2a91c0 --overwrite   move the current files aside
   k3sup-rs volume restore shop/data --from agent2                   the claim was on that node")]
     Restore(RestoreArgs),
+    /// Copy one file or directory from a backup to this machine, while the application keeps running
+    #[command(after_help = "\
+Examples:
+  k3sup-rs volume fetch shop/data uploads/logo.png
+  k3sup-rs volume fetch shop/data uploads --backup 4f2a91c0 --to old-uploads")]
+    Fetch(FetchArgs),
     /// Print the variables with which plain restic opens a node's repository, including secrets
     #[command(after_help = "\
 Examples:
@@ -122,6 +130,22 @@ pub(super) struct RestoreArgs {
     output: Format,
 }
 
+#[derive(Debug, clap::Args)]
+pub(super) struct FetchArgs {
+    /// The claim, as NAMESPACE/NAME or a unique NAME
+    claim: String,
+    /// The file or directory, from the volume's root
+    path: String,
+    /// The backup [default: the newest complete one]
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// The path of the copy, which must not exist, or the directory for it [default: the working directory]
+    #[arg(long, value_name = "PATH")]
+    to: Option<PathBuf>,
+    #[command(flatten)]
+    target: Target,
+}
+
 pub(super) async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Ls(args) => {
@@ -131,6 +155,14 @@ pub(super) async fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Backup(args) => Box::pin(backup(args)).await,
         Command::Restore(args) => Box::pin(restore(args)).await,
+        Command::Fetch(FetchArgs { claim, path, backup, to, target }) => {
+            let mut request = VolumeFetchRequest::default();
+            (request.claim, request.path, request.backup, request.destination) =
+                (claim, path, backup, to);
+            let (copy, backup) =
+                Box::pin(volume::fetch(&target.context(Format::Text), &request)).await?;
+            output::line(&format!("saved {} from the backup {backup}", copy.display()))
+        }
         Command::Env { node, target } => {
             let variables = volume::environment(&target.context(Format::Text), &node)?;
             variables.iter().try_for_each(|(name, value)| {

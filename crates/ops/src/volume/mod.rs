@@ -2,6 +2,7 @@
 
 mod backup;
 pub(crate) mod exposure;
+mod fetch;
 pub(crate) mod forecast;
 pub(crate) mod leaving;
 mod node;
@@ -14,6 +15,7 @@ pub(crate) mod restore;
 use std::collections::BTreeMap;
 
 pub use backup::{BackupRequest, backup};
+pub use fetch::{VolumeFetchRequest, fetch};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_inventory::Inventory;

@@ -33,7 +33,7 @@ pub(super) fn settings(host: &Host) -> Result<Settings, Failure> {
 pub(super) struct NodeSession<'a> {
     connector: &'a InventoryConnector,
     host: &'a Host,
-    client: HostClient<'static>,
+    pub(super) client: HostClient<'static>,
     pub(super) config: Config,
     architecture: String,
     bin_dir: String,
@@ -150,6 +150,16 @@ pub(super) async fn list_through_server(
     connector: &InventoryConnector,
     node: &str,
 ) -> Result<Vec<Backup>, Failure> {
+    let mut session = open_through_server(inventory, connector, node).await?;
+    Ok(session.ask::<Option<_>>(&Request::List).await?.unwrap_or_default())
+}
+
+/// Opens the repository of `node` on a server.
+pub(super) async fn open_through_server<'a>(
+    inventory: &'a Inventory,
+    connector: &'a InventoryConnector,
+    node: &str,
+) -> Result<NodeSession<'a>, Failure> {
     let (mut failure, own) = (super::not_configured(), inventory.host(node));
     let mut servers: Vec<_> = inventory.servers().filter(|it| has_backups(it)).collect();
     servers.sort_by_key(|it| it.name == node);
@@ -157,7 +167,7 @@ pub(super) async fn list_through_server(
         match NodeSession::open(inventory, connector, server, node).await {
             Ok(mut session) => {
                 session.config.environment = settings(own.unwrap_or(server))?.environment(node);
-                return Ok(session.ask::<Option<_>>(&Request::List).await?.unwrap_or_default());
+                return Ok(session);
             }
             Err(other) => failure = other,
         }
