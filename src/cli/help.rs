@@ -27,7 +27,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ),
     ("Back it up and restore it", &["snapshot", "volume", "restore", "recover"]),
     ("Credentials", &["token", "certificate", "secrets-encrypt"]),
-    ("Inventories and playbooks", &["inventory", "schema", "play", "exec", "render"]),
+    ("Inventories and playbooks", &["inventory", "validate", "schema", "play", "exec", "render"]),
     ("Node and store", &["server", "agent", "etcd", "etcdctl", "etcd-snapshot"]),
     ("k3sup compatibility", &["install", "join", "plan", "ready", "node-token", "get-config"]),
     ("Other commands", &["completion", "man", "version", HELP]),

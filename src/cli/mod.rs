@@ -54,6 +54,7 @@ mod target;
 mod token;
 mod up;
 mod upgrade;
+mod validate;
 mod vault;
 mod verify;
 mod version;
@@ -94,6 +95,8 @@ struct Cli {
 enum Command {
     /// Write an inventory, the file that describes a cluster
     Init(Box<authoring::init::Args>),
+    /// Check an inventory, its manifests and its charts without a host or a key
+    Validate(validate::Args),
     /// Print the JSON Schema of an inventory, for editors
     Schema(authoring::schema::Args),
     /// Show the hosts, groups and variables of an inventory
@@ -357,6 +360,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Completion(args) => completion::run(&args),
         Command::Man(args) => completion::man(&args),
         Command::Init(args) => authoring::init::run(&args),
+        Command::Validate(args) => block_on(validate::run(args)),
         Command::Schema(args) => authoring::schema::run(&args),
         Command::Version(args) => version::run(&args),
         Command::Logs(args) => block_on(logs::run(args)),

@@ -3,7 +3,9 @@
 //!
 //! The module does not access files or obtain passwords.
 
+use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::{Arc, Mutex};
 
 use aes::Aes256;
 use ctr::Ctr128BE;
@@ -16,6 +18,9 @@ use crate::secret::Secret;
 
 /// The prefix of encrypted data.
 pub const HEADER: &str = "$ANSIBLE_VAULT;";
+
+/// The text that takes the place of a secret in a validation without keys.
+pub const STAND_IN: &str = "k3sup-stand-in";
 
 /// Rounds of PBKDF2, fixed by the format.
 const ROUNDS: u32 = 10_000;
@@ -54,6 +59,8 @@ struct LabeledPassword {
 #[derive(Clone, Default)]
 pub struct Vault {
     keys: Vec<LabeledPassword>,
+    /// What could not be decrypted, if [`STAND_IN`] may take its place. Clones share it.
+    skipped: Option<Arc<Mutex<BTreeSet<String>>>>,
 }
 
 /// Shows only the labels.
@@ -72,6 +79,22 @@ impl Vault {
     /// Adds a password. An unlabeled password uses the label `default`.
     pub fn add(&mut self, label: &str, password: Secret) {
         self.keys.push(LabeledPassword { label: label.to_owned(), password });
+    }
+
+    /// Lets those who read an inventory go on without the secrets that they cannot decrypt.
+    pub fn skipping(self) -> Self {
+        Self { skipped: Some(Arc::default()), ..self }
+    }
+
+    /// Notes that `what` cannot be decrypted, and returns whether to go on without it.
+    pub fn skip(&self, what: &str) -> bool {
+        let skipped = self.skipped.as_ref().and_then(|all| all.lock().ok());
+        skipped.map(|mut all| all.insert(what.to_owned())).is_some()
+    }
+
+    /// Returns what has been skipped.
+    pub fn skipped(&self) -> BTreeSet<String> {
+        self.skipped.as_ref().and_then(|all| all.lock().ok()).map_or_default(|all| all.clone())
     }
 
     /// Returns whether there are no passwords.

@@ -40,7 +40,7 @@ pub use connection::{
 pub use edit::has_extra;
 pub use extra::{ExtraVars, secret_variable, variable};
 pub use k3s_ansible::{GIVEN_NODE_NAME, can_name_node, has_two_names, is_named_by_hostname};
-pub use load::{InventoryRequest, vars_text};
+pub use load::{InventoryRequest, UNKNOWN_VARIABLES, vars_text};
 pub use mentions::HostMention;
 pub use model::{Host, Inventory};
 pub use origin::{InventoryAdditions, InventoryOrigin};

@@ -248,6 +248,9 @@ pub(super) fn load_more_vars_files(
     if loader.errors.is_empty() { Ok(()) } else { Err(loader.errors) }
 }
 
+/// Precedes the name of a file that was skipped, and whose variables therefore seem to be undefined.
+pub const UNKNOWN_VARIABLES: &str = "the encrypted variables in";
+
 /// Returns the text of a variables file, decrypted if necessary, and whether it was encrypted.
 pub fn vars_text(
     name: &str,
@@ -256,7 +259,9 @@ pub fn vars_text(
 ) -> Result<(String, bool), SourceDiagnostic> {
     let text = yaml::decode(bytes);
     let finding = |reason: String| SourcePosition::new(name, 1, 1).finding(reason);
-    if let Some(plain) = sops::decrypt(name, &text).map_err(finding)? {
+    if let Some(plain) =
+        sops::decrypt_in(lookup_context.map(AsRef::as_ref), name, &text).map_err(finding)?
+    {
         lookup_context.inspect(|context| context.add_plaintext(&text, &plain));
         return Ok((plain.expose().to_owned(), true));
     }
@@ -264,7 +269,10 @@ pub fn vars_text(
         return Ok((text.into_owned(), false));
     }
     let decrypted = match lookup_context {
-        Some(lookup_context) => lookup_context.open_vault(&text),
+        Some(context) => context.open_vault(&text).or_else(|reason| {
+            let skips = context.skips(&format!("{UNKNOWN_VARIABLES} {name}"));
+            skips.then(|| k3sup_rs_core::secret::Secret::new("{}")).ok_or(reason)
+        }),
         None => Err(vault::VaultError::NoPassword.to_string()),
     };
     decrypted.map(|text| (text.expose().to_owned(), true)).map_err(finding)

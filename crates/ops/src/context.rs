@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::problem::Problem;
 use k3sup_rs_core::risk::Risk;
+use k3sup_rs_core::vault::Vault;
 use k3sup_rs_inventory::{Inventory, ValidationLevel};
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions, ProgressCallback};
 use k3sup_rs_runner::silence::Silence;
@@ -149,6 +150,8 @@ pub struct Context {
     /// The servers that the operation takes for lost.
     pub(crate) left_out: Vec<String>,
     silence: Option<Arc<Silence>>,
+    /// The passwords to use instead of asking the observer.
+    pub(crate) vault: Option<Vault>,
 }
 
 impl WaitContext for Context {
@@ -173,6 +176,7 @@ impl Context {
             journal: Arc::default(),
             left_out: Vec::new(),
             silence: None,
+            vault: None,
         }
     }
 
@@ -360,7 +364,7 @@ impl Context {
         // Only a user's playbook has `group_vars` and `host_vars` next to it.
         let playbook_dir =
             self.options.playbook_dir.as_deref().filter(|_| level == ValidationLevel::Hosts);
-        let vault = self.observer.vault()?;
+        let vault = self.vault.clone().map_or_else(|| self.observer.vault(), Ok)?;
         let config = &self.options.play_defaults.config;
         inventory_source::read_with(
             config,

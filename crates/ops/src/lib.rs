@@ -47,6 +47,7 @@ pub mod token;
 pub mod units;
 pub mod up;
 pub mod upgrade;
+pub mod validate;
 pub mod verify;
 pub mod volume;
 

@@ -371,7 +371,7 @@ fn require_known_tags(
 }
 
 /// Refuses an inventory without servers, whose agents would wait forever.
-fn require_servers(inventory: &Inventory) -> Result<(), Failure> {
+pub(crate) fn require_servers(inventory: &Inventory) -> Result<(), Failure> {
     if inventory.servers().next().is_some() {
         return Ok(());
     }

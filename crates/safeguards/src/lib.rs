@@ -40,6 +40,7 @@ pub use phases::Phase;
 pub use phases::outages::{Requirement, require_nodes};
 pub use policy::{execute, execute_with_phases};
 pub use preflight::{SurveyPurpose, examine};
+pub use preview::validation::{Validation, validate};
 pub use preview::{Preview, PreviewRequest, preview, preview_with_warnings};
 pub use rules::{RestartKind, require_files};
 pub use transaction::drains::drain_options;

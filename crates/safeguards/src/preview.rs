@@ -7,6 +7,7 @@
 pub(crate) mod config_check;
 mod planned_files;
 mod user_data;
+pub(crate) mod validation;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

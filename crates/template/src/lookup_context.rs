@@ -77,6 +77,12 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
         self.open_vault(encrypted).map(|plain| plain.expose().into())
     }
 
+    /// Notes that `what` cannot be decrypted, and returns whether a stand-in may take its place.
+    fn skips(&self, what: &str) -> bool {
+        let _ = what;
+        false
+    }
+
     /// Returns whether `text` has the value of an environment variable, or of a private file, that has been read
     /// and is named like a credential.
     fn has_credential(&self, text: &str) -> bool {

@@ -219,7 +219,12 @@ impl TemplateScope {
     pub(super) fn open_vault(&self, encrypted: &str) -> Result<String, RenderError> {
         self.state.mark_secret();
         let decrypted = match self.vars.outside() {
-            Some(context) => context.open_vault(encrypted),
+            Some(context) => context.open_vault(encrypted).or_else(|reason| {
+                let skips = context.skips("the values that `ansible-vault` has encrypted");
+                skips
+                    .then(|| k3sup_rs_core::secret::Secret::new(k3sup_rs_core::vault::STAND_IN))
+                    .ok_or(reason)
+            }),
             None => Err(k3sup_rs_core::vault::VaultError::NoPassword.to_string()),
         };
         let decrypt_error = |reason| {

@@ -14,6 +14,8 @@ use k3sup_rs_core::yaml::{self, Document, Entry, Node, SourceDiagnostic, SourceP
 use parking_lot::Mutex;
 use serde_json::{Map, Value as Json};
 
+use crate::LookupContext;
+
 /// The start of every value that SOPS has encrypted.
 pub const CIPHERTEXT_PREFIX: &str = "ENC[AES256_GCM,data:";
 
@@ -67,6 +69,33 @@ pub fn decrypt(name: &str, text: &str) -> Result<Option<Secret>, String> {
     let Some(file_type) = file_type(name, text) else { return Ok(None) };
     let decryption = Arc::clone(DECRYPTIONS.lock().entry(text.to_owned()).or_default());
     decryption.get_or_init(|| run(file_type, text)).clone().map(Some)
+}
+
+/// Like [`decrypt`]. If that fails and `context` skips the file, the result has its keys and lines, but
+/// stand-ins for its values.
+///
+/// # Errors
+/// See [`decrypt`].
+pub fn decrypt_in(
+    context: Option<&dyn LookupContext>,
+    name: &str,
+    text: &str,
+) -> Result<Option<Secret>, String> {
+    decrypt(name, text).or_else(|reason| {
+        let skips = context.is_some_and(|it| it.skips(&format!("the encrypted values in {name}")));
+        skips.then(|| outline(text)).flatten().map(|text| Some(Secret::new(text))).ok_or(reason)
+    })
+}
+
+fn outline(text: &str) -> Option<String> {
+    let metadata = regex::Regex::new(r"(?m)^sops:\s*\n([ \t].*\n?)*").ok()?;
+    let value = regex::Regex::new(r"ENC\[AES256_GCM,[^\]]*,type:(\w+)\]").ok()?;
+    let stand_in = |found: &regex::Captures<'_>| match found.get(1).map(|it| it.as_str()) {
+        Some("int" | "float") => "1",
+        Some("bool") => "false",
+        _ => k3sup_rs_core::vault::STAND_IN,
+    };
+    Some(value.replace_all(&metadata.replace_all(text, ""), stand_in).into_owned())
 }
 
 /// Decrypts those of `paths` that are encrypted, in parallel, so that [`decrypt`] finds its results.

@@ -117,6 +117,10 @@ impl LookupContext for ControlMachine {
         Ok(plain)
     }
 
+    fn skips(&self, what: &str) -> bool {
+        self.vault.skip(what)
+    }
+
     fn has_credential(&self, text: &str) -> bool {
         self.credentials.lock().iter().any(|it| text.contains(it.expose()))
     }

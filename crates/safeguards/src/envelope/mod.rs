@@ -61,7 +61,7 @@ use k3sup_rs_runner::hosts::host::HostRun;
 use k3sup_rs_runner::{Job, RunSummary};
 pub(crate) use observation::reads;
 use parking_lot::Mutex;
-pub(crate) use review::changed_settings;
+pub(crate) use review::{changed_settings, slips_without_hosts};
 pub use spec::OperationSpec;
 pub use supervisor::{Supervisor, supervise};
 

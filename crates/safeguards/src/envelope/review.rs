@@ -74,13 +74,7 @@ pub(super) async fn review(
     };
     let losses = losses.into_iter().filter(|_| previous.is_none()).collect();
     let previous = previous.unwrap_or_default();
-    // Options such as `--drain-timeout` arrive as extra variables, but hold for one command only.
-    let is_drain_setting = |name: &&String| {
-        name.starts_with("drain") && describe_setting(name, run.fleet.distribution).is_some()
-    };
-    for name in run.fleet.extra.keys().filter(is_drain_setting) {
-        current.take_setting(&previous, name);
-    }
+    keep_drain_settings(run, &mut current, &previous);
     // Without a record, nothing tells which inputs of a running cluster are new.
     let is_comparable = installed.is_empty() || !previous.hosts.is_empty();
     let target = (playbook.is_some() && is_comparable).then(|| target(run, installed.is_empty()));
@@ -95,12 +89,7 @@ pub(super) async fn review(
     if playbook.is_some() {
         warn_about_rendered_settings(run, envelope, &plan, previous.hosts.is_empty());
     }
-    // host-settings.yml announces the kernel settings that the plan does not show.
-    if plan.settings.iter().any(|it| it.name.starts_with("sysctl.") || it.name == "kernel_modules")
-    {
-        let vars = Arc::make_mut(&mut run.special_vars);
-        vars.insert("k3sup_plans_kernel".to_owned(), Var::Plain(true.into()));
-    }
+    mark_kernel_settings(run, &plan);
     let agent_restarts =
         playbook.map_or(Ok(()), |_| agent_settings::plan_restarts(run, envelope, &mut plan));
     if !plan.is_empty() {
@@ -151,6 +140,25 @@ pub(super) async fn review(
     Ok(())
 }
 
+/// Options such as `--drain-timeout` arrive as extra variables, but hold for one command only.
+fn keep_drain_settings(run: &Run<'_>, current: &mut AppliedRecord, previous: &AppliedRecord) {
+    let is_drain_setting = |name: &&String| {
+        name.starts_with("drain") && describe_setting(name, run.fleet.distribution).is_some()
+    };
+    for name in run.fleet.extra.keys().filter(is_drain_setting) {
+        current.take_setting(previous, name);
+    }
+}
+
+/// host-settings.yml announces the kernel settings that the plan does not show.
+fn mark_kernel_settings(run: &mut Run<'_>, plan: &ChangePlan) {
+    if plan.settings.iter().any(|it| it.name.starts_with("sysctl.") || it.name == "kernel_modules")
+    {
+        let vars = Arc::make_mut(&mut run.special_vars);
+        vars.insert("k3sup_plans_kernel".to_owned(), Var::Plain(true.into()));
+    }
+}
+
 /// Warns of the settings that only `render` uses, if they or any hosts are new.
 fn warn_about_rendered_settings(
     run: &Run<'_>,
@@ -185,6 +193,22 @@ pub(crate) fn changed_settings(run: &Run<'_>, inventory: &Inventory) -> Vec<Sett
     let (history, key) = Observation::of(run).history();
     let Some((previous, key)) = history.applied.zip(key) else { return Vec::new() };
     Difference::new(&previous, &capture(run, inventory, &key)).settings(run.fleet.distribution)
+}
+
+/// Returns the slips that `inventory` would have for a new cluster, and apart from them the lookups that find
+/// nothing, because the environment of a validation may lack their values on purpose.
+pub(crate) fn slips_without_hosts(
+    run: &Run<'_>,
+    inventory: &Inventory,
+) -> (Vec<String>, Vec<String>) {
+    let (previous, mut current) =
+        (AppliedRecord::default(), capture(run, inventory, &DigestKey::default()));
+    let empty_lookups = current.take_empty_lookups();
+    let difference = Difference::new(&previous, &current);
+    let slips = find_slips(run, &difference, Vec::new(), false, Some(target(run, true)));
+    let describe =
+        |slip: &Problem| format!("{}; if it is intended, add --accept-inventory", slip.message);
+    (slips.iter().map(describe).collect(), empty_lookups)
 }
 
 /// Refuses a plan whose drains cannot complete. Of the `restarting` nodes, those with a new release are drained.

@@ -46,10 +46,14 @@ impl Source {
     }
 }
 
+/// Gets the reason why one file cannot be read. An error ends the reading.
+pub(super) type FileErrors<'a> = &'a mut dyn FnMut(String) -> Result<(), String>;
+
 /// Returns the objects of all `servers`. Each file is rendered for the first that lists it.
 pub(super) async fn read_manifests(
     run: &Run<'_>,
     servers: &[&Vars],
+    on_error: FileErrors<'_>,
 ) -> Result<ManifestSet, String> {
     let engine = &run.context.engine;
     let (mut set, mut seen) = (ManifestSet::default(), Vec::new());
@@ -64,16 +68,23 @@ pub(super) async fn read_manifests(
     }
     for vars in servers {
         for source in list::<Source>(engine, vars, "manifests")?.0 {
-            let path = source.locate(engine, vars).await?;
+            let path = match source.locate(engine, vars).await {
+                Ok(path) => path,
+                Err(reason) => {
+                    on_error(reason)?;
+                    continue;
+                }
+            };
             let key = (path.clone(), source.namespace.clone());
             if !seen.contains(&key) {
                 seen.push(key);
-                let mut reader =
-                    SourceReader { context: &run.context, vars, source: &source, set: &mut set };
-                match kustomization_dir(&path) {
-                    Some(dir) => reader.read_kustomization(dir)?,
-                    None => reader.read(&path, Path::new(&source.src), 0)?,
-                }
+                let (context, set) = (&*run.context, &mut set);
+                let mut reader = SourceReader { context, vars, source: &source, set, on_error };
+                let result = match kustomization_dir(&path) {
+                    Some(dir) => reader.read_kustomization(dir),
+                    None => reader.read(&path, Path::new(&source.src), 0),
+                };
+                result.or_else(&mut *on_error)?;
             }
         }
         set.has_other_sources |= is_defined(engine, vars, "extra_manifests");
@@ -145,6 +156,7 @@ struct SourceReader<'a, 'c> {
     vars: &'a Vars,
     source: &'a Source,
     set: &'a mut ManifestSet,
+    on_error: FileErrors<'a>,
 }
 
 impl SourceReader<'_, '_> {
@@ -175,7 +187,7 @@ impl SourceReader<'_, '_> {
             }
             if is_manifest || entry.is_dir() {
                 is_empty = false;
-                self.read(&entry, &listed, depth + 1)?;
+                self.read(&entry, &listed, depth + 1).or_else(&mut *self.on_error)?;
             } else if is_misnamed(self.vars, &entry, &name) {
                 self.add_empty(
                     &listed,

@@ -14,6 +14,7 @@ mod programs;
 mod releases;
 mod sources;
 pub(crate) mod users;
+pub(crate) mod validation;
 mod variables;
 pub mod volumes;
 
@@ -79,7 +80,7 @@ pub(crate) async fn prepare_workloads(run: &mut Run<'_>) -> Result<(), Failure> 
     if has_kubernetes && !run.context.options.past_fence {
         let servers = hosts.iter().filter(|(host, _)| host.role == Some(Role::Server));
         let servers: Vec<&Vars> = servers.map(|(_, vars)| vars).collect();
-        workloads.objects = read_manifests(run, &servers).await.map_err(refusal)?;
+        workloads.objects = read_manifests(run, &servers, &mut Err).await.map_err(refusal)?;
         workloads.objects.empty_sources.extend(unobserved_kubelets(run));
         let uses_helm = workloads.objects.helm.is_some()
             && servers.iter().any(|vars| vars.get("charts").is_some());

@@ -59,7 +59,7 @@ pub(super) fn read_releases(
     Ok(set)
 }
 
-fn is_local(chart: &Chart) -> bool {
+pub(super) fn is_local(chart: &Chart) -> bool {
     chart.repo.is_none() && !sources::is_url(&chart.location)
 }
 

@@ -6,7 +6,7 @@ use k3sup_rs_core::fs::expand_home;
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::vault::is_encrypted;
 use k3sup_rs_core::yaml;
-use k3sup_rs_distribution::release::ReleaseDownloader;
+use k3sup_rs_distribution::release::{DownloadError, ReleaseDownloader};
 use k3sup_rs_template::{Engine, RenderedText, Vars, file_error, sops};
 
 /// Returns the path for `name`, which is relative to the inventory or else to the working directory.
@@ -55,7 +55,10 @@ pub(super) async fn download(url: &str, sha256: Option<&str>) -> Result<PathBuf,
         )
     })?;
     let downloader = ReleaseDownloader::new("manifests").map_err(|error| error.to_string())?;
-    downloader.fetch_pinned(url, sha256).await.map_err(|error| error.to_string())
+    downloader.fetch_pinned(url, sha256).await.map_err(|error| match error {
+        DownloadError::Http { .. } => format!("cannot download {error}"),
+        _ => error.to_string(),
+    })
 }
 
 pub(super) fn has_template_suffix(path: &Path) -> bool {
@@ -99,7 +102,8 @@ pub(super) fn read_yaml(vars: &Vars, path: &Path) -> Result<RenderedText, String
 /// Returns the plaintext of the file at `path`, if SOPS has encrypted its `text`.
 pub(super) fn open_sops(path: &Path, text: &str) -> Result<Option<String>, String> {
     let name = path.display().to_string();
-    let plain = sops::decrypt(&name, text).map_err(|reason| format!("{name}: {reason}"))?;
+    let plain =
+        sops::decrypt(&name, text).map_err(|reason| format!("cannot decrypt {name}: {reason}"))?;
     Ok(plain.map(|plain| plain.expose().to_owned()))
 }
 

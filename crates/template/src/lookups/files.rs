@@ -113,9 +113,13 @@ pub(super) fn sops(call: &LookupCall<'_>) -> Result<Vec<Value>, Error> {
     let mut results = Vec::new();
     for name in call.texts()? {
         let encrypted = find_and_decode(call.scope, &name, Encoding::default())?;
-        let plain = crate::sops::decrypt(&name, &encrypted)
-            .and_then(|plain| plain.ok_or_else(|| "SOPS has not encrypted this file".to_owned()))
-            .map_err(|reason| invalid(format!("{name}: {reason}")))?;
+        let plain = crate::sops::decrypt_in(
+            call.scope.vars.outside().map(AsRef::as_ref),
+            &name,
+            &encrypted,
+        )
+        .and_then(|plain| plain.ok_or_else(|| "SOPS has not encrypted this file".to_owned()))
+        .map_err(|reason| invalid(format!("{name}: {reason}")))?;
         lookup_context()?.add_plaintext(&encrypted, &plain);
         results.push(Value::from(if rstrip { plain.expose().trim_end() } else { plain.expose() }));
     }

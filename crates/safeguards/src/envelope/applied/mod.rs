@@ -168,6 +168,15 @@ impl AppliedRecord {
         settings.map(|it| (it.name.as_str(), format!("{} {:?}", it.digest, it.hosts)))
     }
 
+    /// Removes the lookups that have found nothing, with the credentials that are blank for that reason, and returns their names.
+    pub(super) fn take_empty_lookups(&mut self) -> Vec<String> {
+        self.inputs.retain(|input| input.kind != InputKind::BlankCredential);
+        self.inputs
+            .extract_if(.., |it| it.kind == InputKind::EmptyLookup)
+            .map(|it| it.name)
+            .collect()
+    }
+
     fn of_kind(&self, kind: InputKind) -> impl Iterator<Item = &Input> {
         self.inputs.iter().filter(move |input| input.kind == kind)
     }
