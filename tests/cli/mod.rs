@@ -16,4 +16,5 @@ mod project;
 mod render;
 mod run_journal;
 mod sops;
+mod validate;
 mod variables;

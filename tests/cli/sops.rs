@@ -52,6 +52,23 @@ impl Project {
 
 #[test]
 #[ignore = "needs sops: run `cargo xtask test`"]
+fn validation_needs_no_key_and_still_finds_a_mistake() {
+    let project = Project::new();
+    project.encrypt("group_vars/all/secrets.sops.yaml", "token: hush-token\npassword: hush\n");
+    project.encrypt("key.pem", "hush-file\n");
+    project.0.add_vars(
+        "    files: [{dest: /etc/login, content: '{{ password }}'}, {dest: /etc/key.pem, src: key.pem}]\n",
+    );
+    let without_sops = &[("PATH", "/nowhere")];
+    let output = project.run("validate", without_sops, 0);
+    assert!(output.contains("secrets.sops.yaml") && output.contains("key.pem"), "{output}");
+    project.0.replace_in_inventory("{{ password }}", "{{ pasword }}");
+    let output = project.run("validate", without_sops, 5);
+    assert!(output.contains("`pasword` is undefined"), "{output}");
+}
+
+#[test]
+#[ignore = "needs sops: run `cargo xtask test`"]
 fn decrypted_values_reach_the_hosts_and_nothing_else() {
     let project = Project::new();
     project.encrypt("group_vars/all/secrets.sops.yaml", "token: hush-token\n");

@@ -20,6 +20,7 @@ mod safeguards;
 mod snapshots;
 mod snapshots_s3;
 mod stolen_server;
+mod team;
 mod up;
 mod upgrade;
 mod verify;

@@ -1,6 +1,6 @@
 //! Upstream Kubernetes for the built-in node, and labs that run its control plane.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use super::{Lab, prerequisites, shown};
@@ -10,6 +10,9 @@ pub const VERSION: &str = "v1.34.3";
 
 /// The release that they upgrade from.
 pub const OLDER_VERSION: &str = "v1.33.4";
+
+/// The release from which one upgrade crosses two minor versions.
+pub const OLDEST_VERSION: &str = "v1.32.3";
 
 /// Returns the directory with the programs of a release, or of `coredns`.
 #[track_caller]
@@ -26,8 +29,13 @@ pub fn variables(version: &str) -> String {
 
 /// Runs kubectl with the kubeconfig that `up` has stored.
 pub fn try_kubectl(lab: &Lab, line: &str) -> Output {
+    try_kubectl_with(lab, &lab.bundle().join("kubeconfig"), line)
+}
+
+/// Runs kubectl with another kubeconfig.
+pub fn try_kubectl_with(lab: &Lab, kubeconfig: &Path, line: &str) -> Output {
     let mut kubectl = Command::new(programs(VERSION).join("kubectl"));
-    kubectl.arg("--kubeconfig").arg(lab.bundle().join("kubeconfig"));
+    kubectl.arg("--kubeconfig").arg(kubeconfig);
     kubectl.arg("--cache-dir").arg(lab.dir.path().join("kubectl"));
     kubectl.args(shell_words::split(line).expect("balanced quotes")).output().expect("kubectl runs")
 }

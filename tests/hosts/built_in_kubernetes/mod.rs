@@ -9,6 +9,7 @@ pub mod goals;
 pub mod harm;
 mod health;
 mod lost_servers;
+mod maintenance;
 pub mod overrides;
 mod removal;
 pub mod repositories;

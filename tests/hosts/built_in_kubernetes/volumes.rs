@@ -167,6 +167,7 @@ fn a_restore_brings_back_the_files() {
         expect(cluster, "up", 0, "nothing to change"),
         mistaken_settings_are_refused(cluster),
         a_failing_dump_is_reported(cluster),
+        parts_of_a_backup_are_fetched(cluster, original),
         one_claim_is_restored(cluster, original),
         a_namespace_is_copied(cluster, original),
         a_directory_that_another_claim_uses_is_spared(cluster, original),
@@ -238,6 +239,19 @@ fn a_failing_dump_is_reported(cluster: &mut Cluster) {
     expect(cluster, "volume backup files --no-snapshot", 2, "of the pod shop/files-");
     expect(cluster, "status", 0, "volume shop/files: its last backup failed");
     expect(cluster, "doctor", 1, "1 of 1 local volumes have a backup");
+}
+
+fn parts_of_a_backup_are_fetched(cluster: &mut Cluster, original: &str) {
+    let (file, tree) = (cluster.file("fetched"), cluster.file("tree"));
+    let fetch = format!("volume fetch shop/files rows --to {}", file.display());
+    expect(cluster, &fetch, 0, "fetched");
+    let rows = cluster.fleet.on("agent1", &format!("cat {FILES}/rows"));
+    assert_eq!(std::fs::read_to_string(&file).unwrap().trim(), rows.trim());
+    expect(cluster, &fetch, 5, "exists");
+    expect(cluster, &format!("volume fetch files / --to {}", tree.display()), 0, "tree");
+    assert_eq!(std::fs::read(tree.join("rows")).unwrap(), std::fs::read(file).unwrap());
+    expect(cluster, "volume fetch shop/files row", 5, "rows");
+    assert_eq!(describe(cluster, "shop"), original);
 }
 
 fn one_claim_is_restored(cluster: &mut Cluster, original: &str) {

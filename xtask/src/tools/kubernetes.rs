@@ -8,8 +8,8 @@ use xshell::Shell;
 use super::{conda, host_image, python};
 use crate::workspace::target_dir;
 
-/// The release that the tests upgrade from, and the one that they run.
-const VERSIONS: [&str; 2] = ["1.33.4", "1.34.3"];
+/// The releases that the tests upgrade from, and the one that they run.
+const VERSIONS: [&str; 3] = ["1.32.3", "1.33.4", "1.34.3"];
 
 const HELM: &str = "kubernetes-helm=4.2.0";
 
