@@ -10,7 +10,9 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
     let bin = tools::static_check_tools(sh)?;
     // Without arguments, actionlint only finds the workflows in a Git checkout.
     let mut workflows = sh.read_dir(".github/workflows")?;
-    workflows.push("examples/cluster-in-ci/workflow.yml".into());
+    workflows.extend(
+        ["examples/cluster-in-ci/workflow.yml", "examples/team-workflow.yml"].map(Into::into),
+    );
     // An empty `-pyflakes` keeps the result independent of what else is installed.
     cmd!(sh, "{bin}/actionlint -shellcheck={bin}/shellcheck -pyflakes= {workflows...}").run()?;
     cmd!(sh, "{bin}/shellcheck install.sh .ci/run .github/package-macos.sh docs/images/record.sh")
