@@ -1,6 +1,6 @@
 //! Prepares systemd-nspawn machines to run pods, and defines a small test application.
 //!
-//! The root file system must have the packages that docs/internals/testing.md lists. The only image is built
+//! The root file system must have the packages that xtask/src/tools/kubernetes.rs lists. The only image is built
 //! from its static busybox.
 
 use std::os::unix::fs::PermissionsExt as _;

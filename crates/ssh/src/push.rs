@@ -40,7 +40,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Shell functions shared by the scripts. `sum` prints the SHA-256 of its input, preferring openssl
 /// because older coreutils do not use the CPU's SHA instructions. `mark` prints the stamp by which
-/// a verified `$f` is recognized later (docs/guide/ssh.md, "Integrity checks"): the boot ID and the
+/// a verified `$f` is recognized later (docs/guide/ssh.md, "The executor"): the boot ID and the
 /// file's metadata, which changes on any write. It prints nothing unless both are available. `note`
 /// writes the stamp to `$f.ok`. The first argument of each script is `ansible_remote_tmp`, which becomes
 /// `$r` and is dropped.
