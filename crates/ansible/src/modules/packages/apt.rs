@@ -259,6 +259,11 @@ impl AptPlan<'_> {
     }
 
     fn set_state(&mut self, names: &[&str], state: State) -> Result<(), PlanError> {
+        if let Some(name) = names.iter().find(|name| name.contains(">=")) {
+            return Err(PlanError::failed(format!(
+                "`{name}`: a minimum version is not supported; name a version with `=`, or use `state: latest`"
+            )));
+        }
         let entries = dpkg::installed(self.host_state, names)?;
         let has = |name: &str, status| entries.iter().any(|entry| entry.matches(name, status));
         let mut names = names.to_vec();

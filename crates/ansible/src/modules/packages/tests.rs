@@ -89,6 +89,7 @@ fn apt_arguments_and_results() {
         (json!({"upgrade": true, "force_apt_get": true}), "apt-get --quiet"),
         (json!({"upgrade": "ful"}), "error: argument `upgrade`"),
         (json!({"upgrade": false, "auto_install_module_deps": false}), ""),
+        (json!({"name": "curl>=7", "state": "absent"}), "error: `curl>=7`: a minimum version"),
         (json!({"state": "fixed"}), "--fix-broken install"),
         (json!({"autoremove": true}), " autoremove"),
         (json!({"autoclean": true}), " autoclean"),
