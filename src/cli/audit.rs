@@ -14,8 +14,9 @@ Examples:
   k3sup-rs audit deployment/web -n shop
   k3sup-rs audit node agent1
 
-The list joins the audit logs of all servers, which `cluster_audit` turns on, with the runs of k3sup-rs.
-The object may have been deleted. Dry runs, refused requests and reports of status are left out.")]
+The list joins the audit logs of all servers, which `cluster_audit` turns on, with the runs of
+k3sup-rs. The object may have been deleted. Dry runs, refused requests and reports of status are
+left out.")]
 pub(crate) struct Args {
     /// The object, as `KIND/NAME` or `KIND NAME`
     #[arg(required = true, num_args = 1..=2, value_name = "OBJECT")]

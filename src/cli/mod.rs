@@ -54,7 +54,6 @@ mod target;
 mod token;
 mod up;
 mod upgrade;
-mod validate;
 mod vault;
 mod verify;
 mod version;
@@ -78,7 +77,8 @@ Examples:
   k3sup-rs up -i inventories/lab.yaml  try it on simulated hosts, without root or Kubernetes
 
 Exit codes: 0 ok, 1 error, 2 host failed, 4 unreachable, 5 bad input, 6 refused as unsafe,
-7 --check found changes, 8 locked or plan outdated, 9 declined, 10 stopped at its deadline, 130 interrupted.";
+7 --check found changes, 8 locked or plan outdated, 9 declined, 10 stopped at its deadline,
+130 interrupted.";
 
 /// Install and operate highly available Kubernetes clusters over SSH: K3s or upstream Kubernetes
 #[derive(Debug, Parser)]
@@ -96,7 +96,7 @@ enum Command {
     /// Write an inventory, the file that describes a cluster
     Init(Box<authoring::init::Args>),
     /// Check an inventory, its manifests and its charts without a host or a key
-    Validate(validate::Args),
+    Validate(authoring::validate::Args),
     /// Print the JSON Schema of an inventory, for editors
     Schema(authoring::schema::Args),
     /// Show the hosts, groups and variables of an inventory
@@ -360,7 +360,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Completion(args) => completion::run(&args),
         Command::Man(args) => completion::man(&args),
         Command::Init(args) => authoring::init::run(&args),
-        Command::Validate(args) => block_on(validate::run(args)),
+        Command::Validate(args) => block_on(authoring::validate::run(args)),
         Command::Schema(args) => authoring::schema::run(&args),
         Command::Version(args) => version::run(&args),
         Command::Logs(args) => block_on(logs::run(args)),

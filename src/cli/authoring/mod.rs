@@ -2,3 +2,4 @@
 
 pub(super) mod init;
 pub(super) mod schema;
+pub(super) mod validate;

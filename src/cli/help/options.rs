@@ -76,6 +76,8 @@ mod tests {
         assert_eq!(
             options(&["up"], None),
             [
+                "save-plan",
+                "plan",
                 "skip-preflight",
                 "force",
                 "allow-empty-cluster",

@@ -317,7 +317,7 @@ mod tests {
         let others = ["ansible_hostname", "ansible_nodename", GIVEN_NODE_NAME];
         for path in PATHS {
             let is_known = find_path(path).is_some()
-                || path.strip_prefix("config.").and_then(flags::find).is_some()
+                || path.trim_suffix("+").strip_prefix("config.").and_then(flags::find).is_some()
                 || CONNECTION_VARIABLES.contains(path)
                 || others.contains(path);
             assert!(is_known, "{path}");

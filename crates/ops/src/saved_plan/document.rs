@@ -102,7 +102,7 @@ impl Document {
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
         let invalid = |reason: &str| {
             bad_input(format!("{}: {reason}", path.display()))
-                .hint("pass the whole file that `k3sup-rs up --save-plan FILE` has written")
+                .hint("pass the whole file that --save-plan has written")
         };
         if path.metadata().is_ok_and(|it| it.len() > BYTES_MAX || !it.is_file()) {
             return Err(invalid(&format!("it is not a file of at most {BYTES_MAX} bytes")));

@@ -165,7 +165,6 @@ fn refusal(saved: &Document, differences: &[String], operations: &[OperationReco
         .chain(later.into_iter().map(describe));
     // The file and the servers are not trusted with the terminal.
     let lines: Vec<String> = lines.map(|line| line.replace(char::is_control, " ")).collect();
-    Failure::new(ExitCode::Locked, lines.join("\n")).hint(
-        "nothing was changed; save a new plan with `k3sup-rs up --save-plan FILE`, and review that",
-    )
+    Failure::new(ExitCode::Locked, lines.join("\n"))
+        .hint("nothing was changed; save a new plan with --save-plan, and review that")
 }

@@ -6,8 +6,8 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::risk::Risk;
 use k3sup_rs_ops::validate::{Validation, validate};
 
-use super::output::{self, Format};
-use super::target::Target;
+use crate::cli::output::{self, Format};
+use crate::cli::target::Target;
 
 /// Arguments of `validate`.
 #[derive(Debug, clap::Args)]
@@ -16,13 +16,13 @@ Examples:
   k3sup-rs validate                                 as in a pull request from a fork
   k3sup-rs validate --vault-password-file FILE      include what `ansible-vault` has encrypted
 
-The command contacts no host, and lists what it could not check. It exits with 5 if `up` would refuse the
-inventory. Like `up`, it runs the programs that lookups in the inventory name.")]
+The command contacts no host, and lists what it could not check. It exits with 5 if `up` would
+refuse the inventory. Like `up`, it runs the programs that lookups in the inventory name.")]
 pub(crate) struct Args {
     #[command(flatten)]
     target: Target,
     /// Directory of playbooks and templates that override the built-in ones
-    #[arg(long, value_name = "DIR", value_parser = super::options::existing_directory())]
+    #[arg(long, value_name = "DIR", value_parser = crate::cli::options::existing_directory())]
     playbook_dir: Option<PathBuf>,
     /// Accept what only seems to be a mistake, such as a variable whose name resembles a setting's
     #[arg(long)]
