@@ -194,7 +194,12 @@ fn kubelet(
     let settings = json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
-        "authentication": { "x509": { "clientCAFile": files.write("kubelet-client-ca.crt", &certificates.client_cas)? } },
+        // Both are the defaults of this file, but not of the flags, so tools such as kube-bench look for them.
+        "authorization": { "mode": "Webhook" },
+        "authentication": {
+            "anonymous": { "enabled": false },
+            "x509": { "clientCAFile": files.write("kubelet-client-ca.crt", &certificates.client_cas)? },
+        },
         "tlsCertFile": serving,
         "tlsPrivateKeyFile": serving,
         "tlsCipherSuites": CIPHER_SUITES,
