@@ -15,12 +15,13 @@ use super::history::{History, State};
 use super::removal::counterpart;
 use super::revision::NextRevision;
 use super::{LEDGER, Releases, check_state, name_of};
-use crate::discovery::ObjectName;
-use crate::manifests::addons;
-use crate::manifests::display::sides;
+use crate::discovery::{Discovery, ObjectName};
+use crate::manifests::display::{live_digest, sides};
+use crate::manifests::listing::{Found, find_all};
 use crate::manifests::planning::without_diff;
 use crate::manifests::pruning::StaleObject;
 use crate::manifests::services::needs_node_port;
+use crate::manifests::{addons, items};
 
 /// Helm can take hundreds of MiB for a large chart, beside the control plane of a small server.
 const DRY_RUNS_AT_ONCE: usize = 2;
@@ -54,6 +55,9 @@ impl Releases<'_> {
         drop(helm);
         let stale = self.stale(staying).await?;
         report.changes.extend(stale.iter().filter_map(StaleObject::change));
+        let deleted = stale.iter().filter(|it| it.is_deleted()).flat_map(|it| items(&it.live, ""));
+        let digest = |live| (ObjectName::of(live).to_string(), live_digest(live, &Json::Null));
+        report.live_digests.extend(deleted.map(digest));
         report.warnings.extend(stale.iter().filter_map(|it| it.message("would be uninstalled")));
         if !self.ledger.entries.is_empty() && self.ledger != self.ledger_without(&stale) {
             let object = format!("ConfigMap kube-system/{LEDGER}");
@@ -87,8 +91,7 @@ impl Releases<'_> {
                 return Ok(Preview::Unavailable(reason.to_owned()));
             };
             let helm = helm.as_ref().map_err(Clone::clone)?.for_release(release)?;
-            self.preview(&helm, release, &history, staying, follows_changes, &mut report.warnings)
-                .await
+            self.preview(&helm, release, &history, staying, follows_changes, &mut report).await
         };
         match preview.await {
             Ok(Preview::Changes(changes)) => report.changes.extend(changes),
@@ -125,13 +128,15 @@ impl Releases<'_> {
         history: &History,
         staying: &BTreeSet<String>,
         follows_changes: bool,
-        warnings: &mut Vec<String>,
+        report: &mut ManifestReport,
     ) -> Result<Preview, ApiError> {
+        let ManifestReport { warnings, live_digests, .. } = report;
         if history.state(release) == State::Interrupted {
             return Ok(Preview::Changes(Vec::new()));
         }
         let name = name_of(release);
         let mut next = NextRevision::prepare(self.client, helm, release, history, warnings).await?;
+        live_digests.extend(self.live_digests(&next.old_objects).await?);
         let new = match next.render().await {
             Ok(objects) => objects,
             Err(error) => {
@@ -167,6 +172,17 @@ impl Releases<'_> {
         }
         let changes = differences(&old, &new, release.is_secret || history.is_secret());
         Ok(if is_plain { Preview::PlainInstallation(changes) } else { Preview::Changes(changes) })
+    }
+
+    /// An upgrade resets all `objects` of a release, also those whose manifests stay the same.
+    async fn live_digests(&self, objects: &[Json]) -> Result<Vec<(String, ApiBody)>, ApiError> {
+        let names: Vec<_> = objects.iter().map(ObjectName::of).collect();
+        let discovery = &mut Discovery::new(self.client);
+        let found = find_all(discovery, self.client, names.iter().collect()).await?;
+        let digest = |((name, manifest), found): ((&ObjectName, _), Option<Found>)| {
+            Some((name.to_string(), live_digest(&found?.live?, manifest)))
+        };
+        Ok(names.iter().zip(objects).zip(found).filter_map(digest).collect())
     }
 }
 
