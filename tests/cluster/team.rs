@@ -3,7 +3,7 @@
 use std::process::Output;
 
 use crate::support::kubernetes::{self, VERSION, kubectl, try_kubectl_with};
-use crate::support::{Lab, shown, wait_for};
+use crate::support::{Lab, prerequisites, shown, wait_for};
 
 const BEN: &str = "      - {name: ben, role: edit, namespaces: [default]}\n";
 const CLEO: &str = "      - {name: cleo, role: view}\n";
@@ -44,7 +44,7 @@ fn is_refused(lab: &Lab, name: &str, line: &str) -> bool {
 
 /// The steps share one control plane, which takes long to start.
 #[test]
-#[ignore = "needs Kubernetes: run `cargo xtask tools kubernetes`"]
+#[ignore = "needs Kubernetes and Helm: run `cargo xtask test`"]
 fn only_reviewed_plans_are_applied_and_revoked_access_never_returns() {
     let lab = &Lab::new(1, 0);
     lab.add_vars(&format!(
@@ -60,6 +60,7 @@ fn only_reviewed_plans_are_applied_and_revoked_access_never_returns() {
         each_role_has_its_limits(lab),
         a_plan_outlasts_unrelated_changes_but_no_hotfix(lab),
         a_plan_deletes_nothing_that_another_checkout_has_added(lab),
+        a_plan_overwrites_no_hotfix_in_a_chart(lab),
         a_leaked_credential_is_replaced_alone(lab),
         doctor_reports_a_credential_that_expires(lab),
         a_person_who_has_left_stays_out(lab),
@@ -122,6 +123,27 @@ fn a_plan_deletes_nothing_that_another_checkout_has_added(lab: &Lab) {
     kubectl(lab, "get configmap hotfix");
 }
 
+fn a_plan_overwrites_no_hotfix_in_a_chart(lab: &Lab) {
+    let chart = lab.dir.path().join("hello");
+    std::fs::create_dir_all(chart.join("templates")).unwrap();
+    std::fs::write(chart.join("Chart.yaml"), "{apiVersion: v2, name: hello, version: 1.0.0}")
+        .unwrap();
+    let template = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: hello}\ndata: {text: '{{ .Values.text }}'}\n";
+    std::fs::write(chart.join("templates/hello.yaml"), template).unwrap();
+    lab.add_vars(&format!(
+        "    helm_binary: {}\n    charts: [{{name: hello, chart: ./hello, namespace: default, values: {{text: hi}}}}]\n",
+        prerequisites::tool("K3SUP_TEST_HELM", "helm/bin/helm").display()
+    ));
+    lab.up(&[]);
+    lab.replace_in_inventory("text: hi", "text: ho");
+    lab.refused("up", &["--save-plan", "plan.md"], 7);
+    allowed(lab, "ben", r#"patch configmap hello -p '{"data": {"text": "hotfix"}}'"#);
+    let refusal = lab.refused("up", &["--plan", "plan.md"], 8);
+    assert!(refusal.contains("ben changed ConfigMap default/hello"), "{refusal}");
+    lab.refused("up", &["--save-plan", "plan.md"], 7);
+    lab.up(&["--plan", "plan.md"]);
+}
+
 fn a_leaked_credential_is_replaced_alone(lab: &Lab) {
     std::fs::rename(lab.dir.path().join("ben"), lab.dir.path().join("leaked")).unwrap();
     issue(lab, "ben", "ben", &["--replace"]);
@@ -148,12 +170,15 @@ fn a_person_who_has_left_stays_out(lab: &Lab) {
     lab.replace_in_inventory(CLEO, "");
     lab.up(&[]);
     assert!(is_refused(lab, "cleo", "get configmaps"));
+    issue(lab, "prometheus", "replaced", &["--replace"]);
 
     let output = shown(&lab.operate(&["restore", "--snapshot", snapshot]));
-    assert!(output.contains("withdrew the restored access of cleo"), "{output}");
+    assert!(output.contains("withdrew the restored access of cleo, prometheus"), "{output}");
     assert!(
         is_refused(lab, "cleo", "get configmaps") && is_refused(lab, "leaked", "get configmaps")
     );
+    // Without a binding, the token is useless even while an API server remembers it.
+    assert_eq!(kubectl(lab, "get clusterrolebindings -l k3sup-rs/user -o name"), "");
     allowed(lab, "ben", "get configmaps");
 
     lab.replace_in_inventory(BEN, &format!("{BEN}{CLEO}"));

@@ -232,9 +232,16 @@ async fn labelled(client: &Client, version: &str, kind: &str) -> Result<Vec<Json
     client.list_if_served(&path).await
 }
 
-/// The accounts and bindings of a cluster at one time: the path and the user of each UID.
+/// The accounts and bindings of a cluster at one time, by their UIDs.
 #[derive(Debug, Default)]
-pub struct Grants(BTreeMap<String, (String, String)>);
+pub struct Grants(BTreeMap<String, Grant>);
+
+#[derive(Debug)]
+struct Grant {
+    path: String,
+    user: String,
+    is_account: bool,
+}
 
 impl Grants {
     /// Lists them.
@@ -250,7 +257,8 @@ impl Grants {
                     _ => object_path(version, kind, &namespace, &name),
                 };
                 let user = text(&object, "/metadata/labels/k3sup-rs~1user").to_owned();
-                grants.0.insert(text(&object, "/metadata/uid").to_owned(), (path, user));
+                let grant = Grant { path, user, is_account: kind == ACCOUNT };
+                grants.0.insert(text(&object, "/metadata/uid").to_owned(), grant);
             }
         }
         Ok(grants)
@@ -263,14 +271,24 @@ impl Grants {
 
     /// Deletes all other accounts and bindings, and returns their users.
     pub async fn revoke_others(&self, client: &Client) -> Result<BTreeSet<String>, ApiError> {
-        let mut users = BTreeSet::new();
-        for (uid, (path, user)) in Self::read(client).await?.0 {
-            if !self.0.contains_key(&uid) {
-                client.delete(&path).await?;
-                users.insert(user);
-            }
+        let current = Self::read(client).await?;
+        let revoked = self.revoked_among(&current);
+        for grant in &revoked {
+            client.delete(&grant.path).await?;
         }
-        Ok(users)
+        Ok(revoked.into_iter().map(|grant| grant.user.clone()).collect())
+    }
+
+    /// An API server trusts a token for ten seconds after its account has gone, so that user's bindings go too, and first.
+    fn revoked_among<'a>(&self, current: &'a Self) -> Vec<&'a Grant> {
+        let is_other = |uid: &String| !self.0.contains_key(uid);
+        let accounts = current.0.iter().filter(|(uid, grant)| grant.is_account && is_other(uid));
+        let users: BTreeSet<_> = accounts.map(|(_, grant)| &grant.user).collect();
+        let revoked =
+            current.0.iter().filter(|(uid, grant)| is_other(uid) || users.contains(&grant.user));
+        let mut revoked: Vec<_> = revoked.map(|(_, grant)| grant).collect();
+        revoked.sort_by_key(|grant| grant.is_account);
+        revoked
     }
 }
 
