@@ -69,8 +69,9 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let path = config.merge(args.file, args.switch)?;
     let name = shell_words::quote(&config.context_name);
     let option = if args.switch { String::new() } else { format!(" --context {name}") };
+    let kind = if args.user.is_some() { "pods" } else { "nodes" };
     output::line(&format!(
-        "context {name} was saved in {}. To use it:\n  kubectl{file}{option} get nodes",
+        "context {name} was saved in {}. To use it:\n  kubectl{file}{option} get {kind}",
         path.display()
     ))
 }

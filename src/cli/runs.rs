@@ -168,7 +168,8 @@ fn result(record: &RunRecord) -> String {
         (RunStatus::Ok, ..) => "ok".to_owned(),
         (RunStatus::Failed, Some(exit), Some(message)) => {
             let line = message.lines().next().unwrap_or_default();
-            format!("failed ({exit}): {line}")
+            let result = if exit == ExitCode::Postponed as u8 { "postponed" } else { "failed" };
+            format!("{result} ({exit}): {line}")
         }
         (RunStatus::Failed, ..) => "failed".to_owned(),
         (RunStatus::Running, ..) => "running".to_owned(),

@@ -54,6 +54,10 @@ pub async fn fetch(
         Err(_) => Ok(()),
     };
     require_new()?;
+    if !parent(&destination).is_dir() {
+        return Err(bad_input(format!("{} is not a directory", parent(&destination).display()))
+            .hint("create it, or name another path with --to"));
+    }
     let scratch = Scratch::create_in(parent(&destination))?;
 
     let (node, backup) = select(context, request).await?;

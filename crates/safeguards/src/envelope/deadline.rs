@@ -56,7 +56,7 @@ impl Envelope {
             Err(_) => "the deadline has passed".to_owned(),
         };
         Err(Failure::new(ExitCode::Postponed, format!("stopped before {next}: {reason}"))
-            .hint("to continue, run the same command again; `maintenance_node_time` corrects the estimate"))
+            .hint("to continue, run the command again with a later deadline; `maintenance_node_time` corrects the estimate"))
     }
 }
 
