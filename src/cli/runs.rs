@@ -164,14 +164,15 @@ fn or_dash(text: &str) -> String {
 }
 
 fn result(record: &RunRecord) -> String {
+    let is_postponed = record.exit == Some(ExitCode::Postponed as u8);
+    let failed = if is_postponed { "postponed" } else { "failed" };
     match (record.outcome, record.exit, &record.message) {
         (RunStatus::Ok, ..) => "ok".to_owned(),
         (RunStatus::Failed, Some(exit), Some(message)) => {
             let line = message.lines().next().unwrap_or_default();
-            let result = if exit == ExitCode::Postponed as u8 { "postponed" } else { "failed" };
-            format!("{result} ({exit}): {line}")
+            format!("{failed} ({exit}): {line}")
         }
-        (RunStatus::Failed, ..) => "failed".to_owned(),
+        (RunStatus::Failed, ..) => failed.to_owned(),
         (RunStatus::Running, ..) => "running".to_owned(),
         (RunStatus::Died, ..) => "died".to_owned(),
     }
