@@ -1,6 +1,7 @@
 //! A team's way of working: reviewed plans, personal credentials and the audit log.
 
 use std::process::Output;
+use std::sync::OnceLock;
 
 use crate::support::kubernetes::{self, VERSION, kubectl, try_kubectl_with};
 use crate::support::{Lab, prerequisites, shown, wait_for};
@@ -172,14 +173,24 @@ fn a_person_who_has_left_stays_out(lab: &Lab) {
     assert!(is_refused(lab, "cleo", "get configmaps"));
     issue(lab, "prometheus", "replaced", &["--replace"]);
 
-    let output = shown(&lab.operate(&["restore", "--snapshot", snapshot]));
+    let output = OnceLock::new();
+    std::thread::scope(|scope| {
+        scope.spawn(|| output.set(shown(&lab.operate(&["restore", "--snapshot", snapshot]))));
+        while output.get().is_none() {
+            let request = "get --raw /api/v1/configmaps --request-timeout 5s";
+            assert!(!kubectl_as(lab, "cleo", request).status.success(), "during the restore");
+        }
+    });
+    let output = output.into_inner().unwrap();
     assert!(output.contains("withdrew the restored access of cleo, prometheus"), "{output}");
     assert!(
         is_refused(lab, "cleo", "get configmaps") && is_refused(lab, "leaked", "get configmaps")
     );
     // Without a binding, the token is useless even while an API server remembers it.
     assert_eq!(kubectl(lab, "get clusterrolebindings -l k3sup-rs/user -o name"), "");
-    allowed(lab, "ben", "get configmaps");
+    wait_for("Ben's access", || {
+        kubectl_as(lab, "ben", "get configmaps").status.success().then_some(())
+    });
 
     lab.replace_in_inventory(BEN, &format!("{BEN}{CLEO}"));
     lab.up(&[]);

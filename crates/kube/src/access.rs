@@ -11,9 +11,10 @@ use k3sup_rs_protocol::{ApiError, ApiVerb};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
+use crate::client::is_transient;
 use crate::discovery::{ObjectName, cluster_path, object_path};
 use crate::json::text;
-use crate::manifests::apply_path;
+use crate::manifests::{apply_path, recorded_names};
 use crate::{Client, escape, retry};
 
 /// The namespace of the accounts.
@@ -232,63 +233,92 @@ async fn labelled(client: &Client, version: &str, kind: &str) -> Result<Vec<Json
     client.list_if_served(&path).await
 }
 
-/// The accounts and bindings of a cluster at one time, by their UIDs.
-#[derive(Debug, Default)]
-pub struct Grants(BTreeMap<String, Grant>);
+/// Returns whether the store keeps one of the users' bindings at `key`.
+pub fn is_binding_key(key: &[u8]) -> bool {
+    let key = String::from_utf8_lossy(key);
+    match key.split('/').collect::<Vec<_>>()[..] {
+        ["", "registry", "clusterrolebindings", name]
+        | ["", "registry", "rolebindings", _, name] => name.starts_with(PREFIX),
+        _ => false,
+    }
+}
 
-#[derive(Debug)]
-struct Grant {
-    path: String,
-    user: String,
-    is_account: bool,
+/// The access that a cluster gives at one time.
+#[derive(Debug, Default)]
+pub struct Grants {
+    /// The UID of each user's account.
+    accounts: BTreeMap<String, String>,
+    /// The user and the manifest of each binding, by its path.
+    bindings: BTreeMap<String, (String, Json)>,
 }
 
 impl Grants {
-    /// Lists them.
+    /// Lists the accounts and bindings.
     pub async fn read(client: &Client) -> Result<Self, ApiError> {
+        let (accounts, in_cluster, in_namespaces) = futures::try_join!(
+            labelled(client, "v1", ACCOUNT),
+            labelled(client, RBAC, "ClusterRoleBinding"),
+            labelled(client, RBAC, "RoleBinding"),
+        )?;
         let mut grants = Self::default();
-        for (version, kind) in
-            [("v1", ACCOUNT), (RBAC, "ClusterRoleBinding"), (RBAC, "RoleBinding")]
-        {
-            for object in labelled(client, version, kind).await? {
-                let ObjectName { namespace, name, .. } = ObjectName::of(&object);
-                let path = match namespace.as_str() {
-                    "" => format!("{}/{}", cluster_path(version, kind), escape(&name)),
-                    _ => object_path(version, kind, &namespace, &name),
-                };
-                let user = text(&object, "/metadata/labels/k3sup-rs~1user").to_owned();
-                let grant = Grant { path, user, is_account: kind == ACCOUNT };
-                grants.0.insert(text(&object, "/metadata/uid").to_owned(), grant);
-            }
+        for account in accounts.iter().filter(|it| text(it, "/metadata/namespace") == NAMESPACE) {
+            let (name, uid) = (text(account, "/metadata/name"), text(account, "/metadata/uid"));
+            grants.accounts.insert(name.to_owned(), uid.to_owned());
+        }
+        for live in in_cluster.iter().chain(&in_namespaces) {
+            let (name, user) =
+                (text(live, "/metadata/name"), text(live, "/metadata/labels/k3sup-rs~1user"));
+            let namespace = Some(text(live, "/metadata/namespace")).filter(|it| !it.is_empty());
+            let path = match namespace {
+                Some(namespace) => object_path(RBAC, "RoleBinding", namespace, name),
+                None => format!("{}/{}", cluster_path(RBAC, "ClusterRoleBinding"), escape(name)),
+            };
+            let manifest = binding(user, text(live, "/roleRef/name"), namespace);
+            grants.bindings.insert(path, (user.to_owned(), manifest));
         }
         Ok(grants)
     }
 
     /// Returns whether there are none.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.accounts.is_empty() && self.bindings.is_empty()
     }
 
-    /// Deletes all other accounts and bindings, and returns their users.
+    /// Leaves a restored cluster with the access that both it and these grants give. Returns the users who have lost some.
     pub async fn revoke_others(&self, client: &Client) -> Result<BTreeSet<String>, ApiError> {
-        let current = Self::read(client).await?;
-        let revoked = self.revoked_among(&current);
-        for grant in &revoked {
-            client.delete(&grant.path).await?;
+        let restored = Self::read(client).await?;
+        let is_valid = |user: &String| {
+            self.accounts.get(user).is_some_and(|uid| restored.accounts.get(user) == Some(uid))
+        };
+        let mut losers = BTreeSet::new();
+        // An API server trusts a token for ten seconds after its account has gone, so the bindings go first.
+        for (path, (user, _)) in &restored.bindings {
+            if !(is_valid(user) && self.bindings.contains_key(path)) {
+                client.delete(path).await?;
+                losers.insert(user.clone());
+            }
         }
-        Ok(revoked.into_iter().map(|grant| grant.user.clone()).collect())
-    }
-
-    /// An API server trusts a token for ten seconds after its account has gone, so that user's bindings go too, and first.
-    fn revoked_among<'a>(&self, current: &'a Self) -> Vec<&'a Grant> {
-        let is_other = |uid: &String| !self.0.contains_key(uid);
-        let accounts = current.0.iter().filter(|(uid, grant)| grant.is_account && is_other(uid));
-        let users: BTreeSet<_> = accounts.map(|(_, grant)| &grant.user).collect();
-        let revoked =
-            current.0.iter().filter(|(uid, grant)| is_other(uid) || users.contains(&grant.user));
-        let mut revoked: Vec<_> = revoked.map(|(_, grant)| grant).collect();
-        revoked.sort_by_key(|grant| grant.is_account);
-        revoked
+        for user in restored.accounts.keys().filter(|user| !is_valid(user)) {
+            client.delete(&account_path(user)).await?;
+            losers.insert(user.clone());
+        }
+        // The built-in node restores no binding. One that the restored ledger lacks would never be pruned.
+        let mut missing = Vec::from_iter(&self.bindings);
+        missing
+            .retain(|(path, (user, _))| is_valid(user) && !restored.bindings.contains_key(*path));
+        if !missing.is_empty() {
+            let recorded = recorded_names(client).await?;
+            missing.retain(|(_, (_, manifest))| recorded.contains(&ObjectName::of(manifest)));
+        }
+        for (path, (user, manifest)) in missing {
+            match client.apply(&apply_path(path), manifest).await {
+                Err(error) if is_transient(&error) => return Err(error),
+                // Its namespace may be on its way out.
+                Err(_) => losers.extend([user.clone()]),
+                Ok(_) => {}
+            }
+        }
+        Ok(losers)
     }
 }
 

@@ -74,6 +74,11 @@ fn path(name: &str) -> String {
     format!("/api/v1/namespaces/kube-system/configmaps/{name}")
 }
 
+/// Returns the objects in the ledger of manifests.
+pub(crate) async fn recorded_names(client: &Client) -> Result<Vec<ObjectName>, ApiError> {
+    Ok(Ledger::read(client, NAME).await?.entries.into_iter().map(|entry| entry.name).collect())
+}
+
 impl Ledger {
     pub(super) async fn read(client: &Client, name: &'static str) -> Result<Self, ApiError> {
         Self::decode(name, &client.find::<Json>(&path(name)).await?.unwrap_or_default())

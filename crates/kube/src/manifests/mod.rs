@@ -51,6 +51,7 @@ use serde_json::Value as Json;
 pub(crate) use self::applying::apply;
 pub use self::applying::rollout_entries;
 pub use self::display::{mask_secret, to_yaml};
+pub(crate) use self::ledger::recorded_names;
 pub use self::parsing::{check_unique, parse, parse_as_kubectl, set_default_namespace};
 pub(crate) use self::planning::plan;
 pub use self::pruning::PROTECTED_KINDS;
