@@ -199,7 +199,7 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
     let next = release(&lab, "v1.37.0+k3s1");
     let to = next.to_str().unwrap();
     let far = release(&lab, "v1.38.0+k3s1");
-    let refused = lab.operate(&["upgrade", "--to", far.to_str().unwrap()]);
+    let refused = lab.operate(&["upgrade", "--to", far.to_str().unwrap(), "--limit", "server1"]);
     assert_eq!(refused.status.code(), Some(6), "{}", shown(&refused));
     let unknown = lab.operate(&["upgrade", "--to", "newest"]);
     assert_eq!(unknown.status.code(), Some(5), "{}", shown(&unknown));

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value as Json, json};
 
-use crate::support::Lab;
 use crate::support::k3s::{
     Release, VERSION, beside, cluster, fake, kubectl, lab, state, write_image_archive,
 };
+
+use crate::support::{Lab, shown};
 
 const NEXT: &str = "v1.36.4+k3s1";
 
@@ -125,6 +126,23 @@ fn the_rest_of_a_batch_finishes_when_one_agent_fails() {
     assert_runs(&lab, "agent2", &next, NEXT);
     assert_runs(&lab, "agent3", fake(), VERSION);
     assert_eq!(cordoned(&lab), json!([]));
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn two_minor_versions_are_crossed_one_at_a_time() {
+    let lab = lab(1, 0, "    k3s_channel_url: https://127.0.0.1:9\n");
+    lab.up(&[]);
+    let [next, far] = ["v1.37.0+k3s1", "v1.38.0+k3s1"].map(|version| release(&lab, version, false));
+    let printed = shown(&lab.operate(&["upgrade", "--to", &far]));
+    assert!(printed.contains("leads through 1.37"), "{printed}");
+    let (upgrade, late) = (["--via", &next, "--to", &far], ["--deadline", "2020-01-01T00:00:00Z"]);
+    lab.refused("upgrade", &[&upgrade[..], &late].concat(), 10);
+    assert_runs(&lab, "server1", fake(), VERSION);
+
+    let printed = lab.operate_ok(&[&["upgrade"], &upgrade[..]].concat());
+    assert!(printed.contains("Step 2 of 2"), "{printed}");
+    assert_runs(&lab, "server1", &far, "v1.38.0+k3s1");
 }
 
 #[test]
