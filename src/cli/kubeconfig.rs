@@ -32,7 +32,7 @@ pub(crate) struct Args {
     /// Revoke the user's earlier credentials
     #[arg(long, requires = "user")]
     replace: bool,
-    /// Name for the context, cluster and user entries [default: the cluster name, or USER@CLUSTER]
+    /// Name for the context, cluster and user entries [default: the cluster name, after that of --user]
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
     /// API server URL [default: `api_endpoint` or the load balancer, otherwise the server]

@@ -8,7 +8,6 @@ use serde_json::{Value as Json, json};
 use crate::support::k3s::{
     Release, VERSION, beside, cluster, fake, kubectl, lab, state, write_image_archive,
 };
-
 use crate::support::{Lab, shown};
 
 const NEXT: &str = "v1.36.4+k3s1";
