@@ -245,8 +245,8 @@ fn parts_of_a_backup_are_fetched(cluster: &mut Cluster, original: &str) {
     let (file, tree) = (cluster.file("fetched"), cluster.file("tree"));
     let fetch = format!("volume fetch shop/files rows --to {}", file.display());
     expect(cluster, &fetch, 0, "fetched");
-    let rows = cluster.fleet.on("agent1", &format!("cat {FILES}/rows"));
-    assert_eq!(std::fs::read_to_string(&file).unwrap().trim(), rows.trim());
+    let sum = std::process::Command::new("sha256sum").arg(&file).output().unwrap().stdout;
+    assert!(original.contains(str::from_utf8(&sum[..64]).unwrap()), "{original}");
     expect(cluster, &fetch, 5, "exists");
     expect(cluster, &format!("volume fetch files / --to {}", tree.display()), 0, "tree");
     assert_eq!(std::fs::read(tree.join("rows")).unwrap(), std::fs::read(file).unwrap());
