@@ -284,23 +284,28 @@ impl Grants {
         self.accounts.is_empty() && self.bindings.is_empty()
     }
 
-    /// Leaves a restored cluster with the access that both it and these grants give. Returns the users who have lost some.
-    pub async fn revoke_others(&self, client: &Client) -> Result<BTreeSet<String>, ApiError> {
+    /// Leaves a restored cluster with the access that both it and these grants give.
+    ///
+    /// `note_loss` gets each user before the loss, because a call that repeats a failed or cancelled one cannot see it.
+    pub async fn revoke_others(
+        &self,
+        client: &Client,
+        note_loss: impl Fn(&str),
+    ) -> Result<(), ApiError> {
         let restored = Self::read(client).await?;
         let is_valid = |user: &String| {
             self.accounts.get(user).is_some_and(|uid| restored.accounts.get(user) == Some(uid))
         };
-        let mut losers = BTreeSet::new();
         // An API server trusts a token for ten seconds after its account has gone, so the bindings go first.
         for (path, (user, _)) in &restored.bindings {
             if !(is_valid(user) && self.bindings.contains_key(path)) {
+                note_loss(user);
                 client.delete(path).await?;
-                losers.insert(user.clone());
             }
         }
         for user in restored.accounts.keys().filter(|user| !is_valid(user)) {
+            note_loss(user);
             client.delete(&account_path(user)).await?;
-            losers.insert(user.clone());
         }
         // The built-in node restores no binding. One that the restored ledger lacks would never be pruned.
         let mut missing = Vec::from_iter(&self.bindings);
@@ -314,11 +319,11 @@ impl Grants {
             match client.apply(&apply_path(path), manifest).await {
                 Err(error) if is_transient(&error) => return Err(error),
                 // Its namespace may be on its way out.
-                Err(_) => losers.extend([user.clone()]),
+                Err(_) => note_loss(user),
                 Ok(_) => {}
             }
         }
-        Ok(losers)
+        Ok(())
     }
 }
 

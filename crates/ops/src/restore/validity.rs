@@ -94,8 +94,8 @@ impl<'a> Validity<'a> {
 
     async fn revoke(&self, client: &Client) -> Result<(), ApiError> {
         if !self.has_revoked.get() {
-            let users = self.grants.revoke_others(client).await?;
-            self.affected.borrow_mut().extend(users);
+            let note_loss = |user: &str| self.affected.borrow_mut().extend([user.to_owned()]);
+            self.grants.revoke_others(client, note_loss).await?;
             self.has_revoked.set(true);
         }
         Ok(())
