@@ -42,7 +42,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
         .hint("write it like `deployment/web -n shop`"));
     };
     let object = ObjectRef::new(kind, &args.namespace, name);
-    let ObjectHistory { object, events, without_log, failures } =
+    let ObjectHistory { object, events, complete_since, without_log, failures } =
         Box::pin(audit(&args.target.context(args.output), &object)).await?;
     match args.output {
         Format::Json => output::json(&events)?,
@@ -50,6 +50,11 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
             output::line(&format!("no change of {object} is recorded"))?;
         }
         Format::Text => output::line(&table(events))?,
+    }
+    if let Some(time) = complete_since {
+        output::error(&format!(
+            "warning: {object} has changed too often to list all changes before {time}; search the servers' audit logs for those"
+        ));
     }
     if !without_log.is_empty() {
         output::error(&format!(

@@ -11,7 +11,7 @@ use k3sup_rs_protocol::{ApiError, ApiVerb};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
-use crate::client::is_transient;
+use crate::client::{is_transient, with_query};
 use crate::discovery::{ObjectName, cluster_path, object_path};
 use crate::json::text;
 use crate::manifests::{apply_path, recorded_names};
@@ -25,6 +25,9 @@ const USER_LABEL: &str = "k3sup-rs/user";
 
 /// The annotation with the time at which an account's newest token expires.
 const EXPIRY: &str = "k3sup-rs/expires";
+
+/// Marks the requests of [`issue`] in the audit log, because they belong to no run. The API server ignores it.
+pub(crate) const ISSUING: &str = "k3sup-rs=kubeconfig";
 
 const RBAC: &str = "rbac.authorization.k8s.io/v1";
 const ACCOUNT: &str = "ServiceAccount";
@@ -194,9 +197,10 @@ pub async fn issue(
     if retry(|| client.find::<Json>(&path)).await?.is_none() {
         return Ok(None);
     }
+    let marked = |path: &str| with_query(path, ISSUING);
     if replaces {
-        crate::instructions::delete(client, &path).await?;
-        let (path, account) = (apply_path(&path), account(name));
+        crate::instructions::delete(client, &marked(&path)).await?;
+        let (path, account) = (marked(&apply_path(&path)), account(name));
         retry(|| client.apply(&path, &account)).await?;
     }
     let request = json!({
@@ -204,7 +208,7 @@ pub async fn issue(
         "kind": "TokenRequest",
         "spec": { "expirationSeconds": lifetime.as_secs() },
     });
-    let tokens = format!("{path}/token");
+    let tokens = marked(&format!("{path}/token"));
     let response = retry(|| client.write(ApiVerb::Create, &tokens, &request)).await?;
     let expires = text(&response, "/status/expirationTimestamp").to_owned();
     let annotate = |account: &mut Json| {
@@ -215,7 +219,7 @@ pub async fn issue(
         }
     };
     // `up` would remove a field of its own manager, because the account's manifest lacks it.
-    client.update(&format!("{path}?fieldManager=k3sup-rs-kubeconfig"), annotate).await?;
+    client.update(&marked(&format!("{path}?fieldManager=k3sup-rs-kubeconfig")), annotate).await?;
     Ok(Some(Token { token: Secret::new(text(&response, "/status/token")), expires }))
 }
 

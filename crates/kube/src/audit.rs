@@ -7,11 +7,14 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
-use crate::access::NAMESPACE;
+use crate::access::{ISSUING, NAMESPACE};
 use crate::json::text;
 
 /// The number of entries that a search returns. A controller may change an object all the time.
 pub const ENTRIES_MAX: usize = 10_000;
+
+/// The names under which a run sends requests. Earlier releases gave none.
+const CLIENTS_OF_RUNS: [&str; 3] = ["k3sup-rs", "Helm", ""];
 
 /// A search on one server.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -41,7 +44,7 @@ pub struct AuditEntry {
     pub client: String,
     /// The address from which the server got the request.
     pub address: String,
-    /// Whether k3sup-rs may have sent it.
+    /// Whether a run of k3sup-rs may have sent it.
     pub may_be_ours: bool,
 }
 
@@ -93,7 +96,9 @@ impl AuditQuery {
         }
         let prefix = format!("system:serviceaccount:{NAMESPACE}:");
         let user = field("/user/username").trim_prefix(prefix.as_str());
-        let client = field("/userAgent").split([' ', '/']).next().unwrap_or_default();
+        let agent = field("/userAgent").split([' ', '/']).next().unwrap_or_default();
+        let client =
+            if uri.contains(ISSUING) { format!("{agent} kubeconfig") } else { agent.into() };
         Some(AuditEntry {
             time: field("/stageTimestamp").to_owned(),
             user: match field("/impersonatedUser/username") {
@@ -101,10 +106,9 @@ impl AuditQuery {
                 other => format!("{user} as {}", other.trim_prefix(prefix.as_str())),
             },
             action: format!("{verb} {part}").trim_end().to_owned(),
-            client: client.to_owned(),
             address: source(event).to_owned(),
-            may_be_ours: user == "system:admin"
-                && (["", "Helm"].contains(&client) || uri.contains("fieldManager=k3sup-rs")),
+            may_be_ours: user == "system:admin" && CLIENTS_OF_RUNS.contains(&client.as_str()),
+            client,
         })
     }
 }
@@ -149,6 +153,23 @@ mod tests {
             "responseStatus": { "code": code },
         });
         format!("{event}\n")
+    }
+
+    #[test]
+    fn a_deletion_may_be_of_a_run_unless_it_replaces_a_credential() {
+        let search = AuditQuery { resource: "configmaps".into(), ..AuditQuery::default() };
+        for (agent, query, client, may_be_ours) in [
+            ("k3sup-rs/1.0", "", "k3sup-rs", true),
+            ("k3sup-rs/1.0", ISSUING, "k3sup-rs kubeconfig", false),
+            ("kubectl/v1.34.3 (linux/amd64)", "fieldManager=k3sup-rs", "kubectl", false),
+        ] {
+            let line = event("delete", "", &format!("?{query}"), 200);
+            let mut event: Json = serde_json::from_str(&line).unwrap();
+            event["user"]["username"] = "system:admin".into();
+            event["userAgent"] = agent.into();
+            let entry = search.entry(&event).unwrap();
+            assert_eq!((entry.client.as_str(), entry.may_be_ours), (client, may_be_ours));
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::object_ref::ObjectRef;
 use k3sup_rs_inventory::{Host, Inventory};
-use k3sup_rs_kube::audit::{AuditEntry, AuditQuery};
+use k3sup_rs_kube::audit::{AuditEntry, AuditQuery, ENTRIES_MAX};
 use k3sup_rs_kube::discovery::Discovery;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_safeguards::envelope::OperationRecord;
@@ -48,6 +48,8 @@ pub struct ObjectHistory {
     pub object: ObjectRef,
     /// Its changes, oldest first.
     pub events: Vec<ObjectEvent>,
+    /// The time from which `events` are complete, if a server has logged more than a search returns.
+    pub complete_since: Option<String>,
     /// The servers that keep no audit log.
     pub without_log: Vec<String>,
     /// Why the logs of other servers are missing.
@@ -68,6 +70,7 @@ pub async fn audit(context: &Context, object: &ObjectRef) -> Result<ObjectHistor
     let searches = join_all(servers.iter().map(|host| search(connector, host, query.clone())));
     let (results, records) = futures::join!(searches, operation::records(context, inventory));
 
+    let complete_since = complete_since(results.iter().flatten().flatten());
     let (mut entries, mut without_log, mut failures) = (Vec::new(), Vec::new(), Vec::new());
     for (host, result) in servers.iter().zip(results) {
         match result {
@@ -77,7 +80,13 @@ pub async fn audit(context: &Context, object: &ObjectRef) -> Result<ObjectHistor
         }
     }
     let events = merge(&object, entries, &records?.operations);
-    Ok(ObjectHistory { object, events, without_log, failures })
+    Ok(ObjectHistory { object, events, complete_since, without_log, failures })
+}
+
+/// Returns the latest time before which one of the servers' `lists` was cut off.
+fn complete_since<'a>(lists: impl Iterator<Item = &'a Vec<AuditEntry>>) -> Option<String> {
+    let cut = lists.filter(|entries| entries.len() >= ENTRIES_MAX);
+    cut.filter_map(|entries| Some(entries.first()?.time.clone())).max()
 }
 
 /// Returns the name that plans have for `object`, and the search for it.
@@ -195,6 +204,14 @@ mod tests {
             "server1",
             AuditEntry { time, user, may_be_ours, action: "patch".into(), ..AuditEntry::default() },
         )
+    }
+
+    #[test]
+    fn a_list_at_the_limit_is_complete_only_from_its_first_entry() {
+        let list = |time, length| vec![entry(time, "ana", false).1; length];
+        let lists = [list("09:00", 1), list("02:00", ENTRIES_MAX), list("01:00", ENTRIES_MAX)];
+        assert_eq!(complete_since(lists.iter()).unwrap(), "1970-01-01T00:02:00.000000Z");
+        assert_eq!(complete_since(lists.iter().take(1)), None);
     }
 
     #[test]

@@ -9,8 +9,14 @@ rules:
   - level: Metadata
     userGroups: ["system:serviceaccounts:k3sup-users"]
     resources: [{group: "", resources: [secrets]}]
+  # Kubernetes and the applications read Secrets all the time.
+  - level: None
+    verbs: [get, list, watch]
+    userGroups: ["system:nodes", "system:serviceaccounts"]
+  - level: None
+    verbs: [get, list, watch]
+    users: ["system:apiserver", "system:kube-controller-manager", "system:k3s-controller", "system:k3s-supervisor"]
   - level: Metadata
-    users: ["system:admin"]
     resources: [{group: "", resources: [secrets]}]
   - level: None
     verbs: [get, list, watch, head]
