@@ -1,11 +1,12 @@
 //! Describes everything on which a plan depends, so that a later run can tell whether the plan still holds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::sync::Arc;
 
 use k3sup_rs_cluster::change_plan::ChangePlan;
 use k3sup_rs_core::digest::Sha256;
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_kube::discovery::ObjectName;
 use k3sup_rs_kube::manifests::release_digest;
 use k3sup_rs_protocol::ApiBody;
@@ -49,8 +50,14 @@ pub(super) fn of(
     envelope: &Envelope,
     live: &BTreeMap<String, ApiBody>,
     uploads: &BTreeMap<String, BTreeSet<String>>,
-) -> Fingerprint {
-    let Some(key) = key(run, envelope) else { return Fingerprint::default() };
+) -> Result<Fingerprint, Failure> {
+    let key = key(run, envelope).ok_or_else(|| {
+        Failure::new(
+            ExitCode::BadInput,
+            "a plan for a new cluster needs a server with a machine ID",
+        )
+        .hint("write 32 random hexadecimal digits to /etc/machine-id on each server")
+    })?;
     let mut inputs: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let mut add = |name: String, value: String| inputs.entry(name).or_default().extend([value]);
 
@@ -63,8 +70,9 @@ pub(super) fn of(
     }
     let library = &run.context.library;
     for (name, _) in library.overrides() {
-        let file = library.playbook(name).or_else(|_| library.template(name));
-        add(format!("the override of {name}"), file.map_or_default(|it| it.file.text));
+        let found = library.playbook(name).or_else(|_| library.template(name));
+        let found = found.map_err(|error| unreadable(name, &error))?;
+        add(format!("the override of {name}"), found.file.text);
     }
     for set in run.cluster.workloads.iter().map(|it| &it.objects) {
         for (index, manifest) in set.manifests.iter().enumerate() {
@@ -87,18 +95,26 @@ pub(super) fn of(
             Var::Plain(value) | Var::Sensitive { value, .. } => value.as_array(),
             _ => None,
         });
-    for file in files.flatten() {
-        let field = |name| file.get(name).and_then(Json::as_str);
-        let hash = |path| std::fs::File::open(path).and_then(Sha256::of_all).ok();
-        let content = json!([field("content"), field("src").map(hash)]);
-        add(format!("the file {}", field("dest").unwrap_or_default()), content.to_string());
+    let describe = |file| ["dest", "content", "src"].map(|name| Json::get(file, name)?.as_str());
+    // Most hosts have the same files.
+    for [dest, content, source] in files.flatten().map(describe).collect::<BTreeSet<_>>() {
+        let hash = |path| {
+            let digest = std::fs::File::open(path).and_then(Sha256::of_all);
+            digest.map_err(|error| unreadable(path, &error))
+        };
+        let content = json!([content, source.map(hash).transpose()?]);
+        add(format!("the file {}", dest.unwrap_or_default()), content.to_string());
     }
 
     let entry = |name: &str, value: &str| (run.context.masker.mask(name), key.digest(value));
-    Fingerprint {
+    Ok(Fingerprint {
         inputs: inputs.iter().map(|(name, all)| entry(name, &json!(all).to_string())).collect(),
         objects: live.iter().map(|(name, digest)| entry(name, &digest.0)).collect(),
-    }
+    })
+}
+
+fn unreadable(path: &str, error: &dyn Display) -> Failure {
+    Failure::new(ExitCode::BadInput, format!("cannot read {path} for the plan: {error}"))
 }
 
 /// Returns the cluster's key. Until its first run, the servers' machine IDs stand in, which systemd keeps confidential.

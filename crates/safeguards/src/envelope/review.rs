@@ -96,7 +96,7 @@ pub(super) async fn review(
         run.context.sinks.lock().report.plan(&plan);
     }
     if let Some(reviewer) = &envelope.reviewer {
-        let fingerprint = fingerprint::of(run, envelope, &live_digests, &uploads);
+        let fingerprint = fingerprint::of(run, envelope, &live_digests, &uploads)?;
         let operations = envelope.state.lock().history.operations.clone();
         let commit = current.commit.as_ref().map(ToString::to_string);
         reviewer(Review { plan: plan.clone(), fingerprint, commit, operations })?;
