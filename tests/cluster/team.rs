@@ -65,6 +65,7 @@ fn only_reviewed_plans_are_applied_and_revoked_access_never_returns() {
         a_leaked_credential_is_replaced_alone(lab),
         doctor_reports_a_credential_that_expires(lab),
         a_person_who_has_left_stays_out(lab),
+        a_rollback_brings_back_no_access(lab),
     ];
 }
 
@@ -122,6 +123,11 @@ fn a_plan_deletes_nothing_that_another_checkout_has_added(lab: &Lab) {
     let refusal = lab.refused("up", &["--plan", "plan.md"], 8);
     assert!(refusal.contains("delete ConfigMap hotfix") && refusal.contains(" ran `"), "{refusal}");
     kubectl(lab, "get configmap hotfix");
+
+    lab.up(&[]);
+    let history = lab.ok(["audit", "cm/hotfix", "-i", lab.inventory_path()]);
+    let deletions = history.lines().filter(|line| line.contains(" delete "));
+    assert!(deletions.count() == 1 && !history.contains("system:admin"), "{history}");
 }
 
 fn a_plan_overwrites_no_hotfix_in_a_chart(lab: &Lab) {
@@ -151,6 +157,9 @@ fn a_leaked_credential_is_replaced_alone(lab: &Lab) {
     wait_for("the refusal", || is_refused(lab, "leaked", "get configmaps").then_some(()));
     allowed(lab, "ben", "get configmaps");
     allowed(lab, "cleo", "get configmaps");
+    let history = lab.ok(["audit", "sa/ben", "-n", "k3sup-users", "-i", lab.inventory_path()]);
+    let mut deletions = history.lines().filter(|line| line.contains(" delete "));
+    assert!(deletions.next().unwrap().contains("k3sup-rs kubeconfig"), "{history}");
 }
 
 fn doctor_reports_a_credential_that_expires(lab: &Lab) {
@@ -165,6 +174,27 @@ fn doctor_reports_a_credential_that_expires(lab: &Lab) {
     assert!(!report().contains("credential of"));
 }
 
+/// Runs `restore`, while the credential in the file `name` must never work.
+fn restore_without(lab: &Lab, name: &str, arguments: &[&str]) -> String {
+    let output = OnceLock::new();
+    std::thread::scope(|scope| {
+        scope.spawn(|| output.set(shown(&lab.operate(&[&["restore"], arguments].concat()))));
+        while output.get().is_none() {
+            let request = "get --raw /api/v1/namespaces/default/configmaps --request-timeout 5s";
+            assert!(!kubectl_as(lab, name, request).status.success(), "during the restore");
+        }
+    });
+    output.into_inner().unwrap()
+}
+
+fn a_rollback_brings_back_no_access(lab: &Lab) {
+    lab.replace_in_inventory(BEN, "");
+    lab.up(&[]);
+    let output = restore_without(lab, "ben", &["--rollback"]);
+    assert!(output.contains("withdrew the restored access of ben"), "{output}");
+    assert!(is_refused(lab, "ben", "get configmaps"));
+}
+
 fn a_person_who_has_left_stays_out(lab: &Lab) {
     let saved = lab.ok(["snapshot", "save", "-i", lab.inventory_path(), "--name", "with-cleo"]);
     let snapshot = saved.split([' ', '\n', '/']).find(|it| it.starts_with("with-cleo-")).unwrap();
@@ -173,15 +203,7 @@ fn a_person_who_has_left_stays_out(lab: &Lab) {
     assert!(is_refused(lab, "cleo", "get configmaps"));
     issue(lab, "prometheus", "replaced", &["--replace"]);
 
-    let output = OnceLock::new();
-    std::thread::scope(|scope| {
-        scope.spawn(|| output.set(shown(&lab.operate(&["restore", "--snapshot", snapshot]))));
-        while output.get().is_none() {
-            let request = "get --raw /api/v1/configmaps --request-timeout 5s";
-            assert!(!kubectl_as(lab, "cleo", request).status.success(), "during the restore");
-        }
-    });
-    let output = output.into_inner().unwrap();
+    let output = restore_without(lab, "cleo", &["--snapshot", snapshot]);
     assert!(output.contains("withdrew the restored access of cleo, prometheus"), "{output}");
     assert!(
         is_refused(lab, "cleo", "get configmaps") && is_refused(lab, "leaked", "get configmaps")

@@ -34,6 +34,7 @@ pub mod identity;
 pub mod join;
 pub(crate) mod keys;
 pub mod kubernetes;
+mod personal_access;
 pub mod records;
 mod renewal;
 pub mod reset;

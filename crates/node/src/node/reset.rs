@@ -19,19 +19,17 @@ use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
 use k3sup_rs_core::pki::files;
 use k3sup_rs_core::pki::tree::Authorities;
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_kube::access::is_binding_key;
 use k3sup_rs_store::raft::reset;
 use k3sup_rs_store::raft::reset::{LoadedState, ResetSource};
 use k3sup_rs_store::store::snapshot::SnapshotReader;
 use k3sup_rs_store::store::state::State;
-use k3sup_rs_store::store::types::{
-    ClusterId, Command, DeleteRange, KeyRange, MemberRecord, RangeQuery,
-};
+use k3sup_rs_store::store::types::{ClusterId, Command, MemberRecord};
 
 use super::config::ServerConfig;
 use super::database::HashCheck;
 use super::identity::{DataDir, MemberPhase, NodeMemberIdentity};
 use super::join::{member_name, random_id, token_password};
+use super::personal_access::withdrawals;
 use super::records::{ClusterSettingsRecord, NodeRecord, SETTINGS, unix_now};
 use super::snapshots::load::load;
 use super::{bundle, fence, secrets};
@@ -180,7 +178,7 @@ impl ClusterReset<'_> {
             settings.as_ref().is_some_and(|settings| settings.kubernetes_keys.is_some());
         if has_kubernetes || self.config.node.kubernetes.is_some() {
             if path.is_some() {
-                changes.extend(withdraw_access(&loaded)?);
+                changes.extend(withdrawals(&loaded.state).map_err(|error| to_failure(&error))?);
             }
             changes.push(bump_revision(&loaded));
         }
@@ -374,24 +372,6 @@ fn bump_revision(loaded: &LoadedState) -> Command {
     // The minimum covers a clock that is behind that of an earlier reset.
     loaded.state.bump_revision((now - loaded.state.revision()).max(REVISION_BUMP_MIN));
     Command::Compact { revision: loaded.state.revision() }
-}
-
-/// Returns the commands that delete the bindings of `cluster_users`, so that the API never honours a credential
-/// that was revoked after the snapshot. `restore` then gives the other users theirs back.
-fn withdraw_access(loaded: &LoadedState) -> Result<Vec<Command>, Failure> {
-    let mut commands = Vec::new();
-    for kind in ["clusterrolebindings", "rolebindings"] {
-        // `0` follows `/`.
-        let (key, end) = (format!("/registry/{kind}/").into(), format!("/registry/{kind}0").into());
-        let query = RangeQuery { range: KeyRange { key, end }, ..RangeQuery::default() };
-        let found = loaded.state.range(&query).map_err(|error| to_failure(&error))?;
-        let keys = found.kvs.into_iter().map(|pair| pair.key).filter(|key| is_binding_key(key));
-        commands.extend(keys.map(|key| {
-            let range = KeyRange { key, ..KeyRange::default() };
-            Command::DeleteRange(DeleteRange { range, ..DeleteRange::default() })
-        }));
-    }
-    Ok(commands)
 }
 
 /// Returns the commands that adapt the state: the previous servers are removed, because each joins

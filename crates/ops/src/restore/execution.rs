@@ -99,7 +99,7 @@ impl Execution<'_> {
         if crate::kubernetes::is_enabled(&job.inventory) && !self.intent.only_rejoins() {
             // The servers of a resumed restore may serve the earlier data already.
             let is_current = is_new && servers.find_serving().is_some();
-            validity = Some(Validity::read(job, is_current, snapshot.is_some()).await);
+            validity = Some(Validity::read(job, is_current, snapshot.is_some(), is_rollback).await);
         }
         let result = self.run_and_finalize(servers, journal, validity.as_ref()).await;
         leftovers.iter().try_for_each(|it| job.report_notice("volume", it))?;

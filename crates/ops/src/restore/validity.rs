@@ -29,6 +29,8 @@ pub(super) struct Validity<'a> {
     addresses: RefCell<Option<PodAddresses>>,
     grants: Grants,
     has_revoked: Cell<bool>,
+    /// Whether each server may drop all bindings when it starts, as a built-in one does in a rollback.
+    is_rollback: bool,
     /// The users who have lost an account or a binding.
     affected: RefCell<BTreeSet<String>>,
 }
@@ -43,6 +45,7 @@ impl<'a> Validity<'a> {
         job: &'a RestoreJob<'a>,
         is_current: bool,
         has_snapshot: bool,
+        is_rollback: bool,
     ) -> Self {
         let mut valid = None;
         if is_current {
@@ -63,6 +66,7 @@ impl<'a> Validity<'a> {
             addresses: RefCell::new(has_snapshot.then_some(addresses)),
             grants,
             has_revoked: Cell::new(false),
+            is_rollback,
             affected: RefCell::default(),
         }
     }
@@ -103,6 +107,9 @@ impl<'a> Validity<'a> {
 
     /// Makes sure that no revoked access has returned, and names the users who need a new one.
     pub(super) async fn conclude(&self) -> Result<(), Failure> {
+        if self.is_rollback {
+            self.has_revoked.set(false);
+        }
         if !self.has_revoked.get() {
             let revoke = async {
                 let client = connect(self.job).await?;

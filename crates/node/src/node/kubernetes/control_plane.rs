@@ -19,6 +19,7 @@ use super::{ClusterKeys, Kubernetes, addons, cross_certificates, http_proxy, kub
 use crate::node::config::{KubernetesConfig, ServerConfig};
 use crate::node::context::ServerContext;
 use crate::node::http::Connector;
+use crate::node::personal_access::withdraw_in_rollback;
 
 pub(super) const API_SERVER: &str = "kube-apiserver";
 
@@ -57,6 +58,7 @@ pub(super) async fn run(
         while context.records.settings().is_none() || context.ready().await.is_err() {
             tokio::time::sleep(STORE_POLL_INTERVAL).await;
         }
+        withdraw_in_rollback(context).await.map_err(|error| error.to_string())?;
         ClusterKeys::establish(context).await
     };
     let Some(keys) = stop.run_until_cancelled(store_ready).await else { return Ok(()) };
