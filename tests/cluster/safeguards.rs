@@ -210,9 +210,13 @@ fn a_drop_in_cannot_override_the_plan() {
     lab.up(&[]);
     lab.add_vars("    snapshot: {retention: 60}\n");
     let refusal = lab.refused("up", &[], 6);
-    assert!(refusal.contains("mine.yaml overrides `etcd-snapshot-retention`"), "{refusal}");
-    std::fs::remove_file(drop_in).unwrap();
+    let message = "mine.yaml overrides `etcd-snapshot-retention`";
+    assert!(refusal.contains(message), "{refusal}");
+    std::fs::remove_file(&drop_in).unwrap();
     lab.up(&[]);
+    std::fs::write(&drop_in, "etcd-snapshot-retention: 1\n").unwrap();
+    let report = shown(&lab.run(["doctor", "-i", lab.inventory_path()]));
+    assert!(report.contains(message), "{report}");
 }
 
 #[test]
@@ -266,15 +270,29 @@ fn doctor_predicts_what_up_refuses() {
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn a_node_whose_drop_in_cannot_be_read_is_not_restarted() {
-    let lab = Lab::new(1, 0);
+fn a_node_that_could_not_read_one_of_its_files_is_not_restarted() {
+    let lab = Lab::new(1, 1);
     lab.up(&[]);
-    let directory = lab.host_dir("server1").join("etc/k3sup/config.yaml.d");
-    std::fs::create_dir_all(&directory).unwrap();
-    std::os::unix::fs::symlink("loop.yaml", directory.join("loop.yaml")).unwrap();
-    let output = lab.run(["restart", "-i", lab.inventory_path()]);
-    assert_eq!(output.status.code(), Some(6), "{}", shown(&output));
-    assert!(shown(&output).contains("loop.yaml"), "{}", shown(&output));
+    let (root, password) = (lab.host_dir("agent1"), "var/lib/k3sup/node-password");
+    std::fs::create_dir_all(root.join("etc/k3sup/config.yaml.d")).unwrap();
+    std::fs::remove_file(root.join(password)).unwrap();
+    let refusal = lab.refused("restart", &["--limit", "agent1"], 6);
+    assert!(refusal.contains("k3sup-rs replace agent1"), "{refusal}");
+    lab.operate_ok(&["replace", "agent1"]);
+
+    for file in [
+        "etc/k3sup/config.yaml.d/loop.yaml",
+        "etc/systemd/system/k3sup-agent.service.env",
+        password,
+    ] {
+        let path = root.join(file);
+        k3sup_rs_core::fs::remove_file(&path).unwrap();
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::os::unix::fs::symlink(path.file_name().unwrap(), &path).unwrap();
+        let refusal = lab.refused("restart", &["--limit", "agent1"], 6);
+        assert!(refusal.contains(file), "{refusal}");
+        std::fs::remove_file(path).unwrap();
+    }
 }
 
 #[test]

@@ -109,6 +109,13 @@ pub enum FileFault {
     NewerPasswords(String),
 }
 
+impl FileFault {
+    /// Returns whether a file of `kind` is missing or damaged.
+    pub fn is_of(&self, kind: FileKind) -> bool {
+        matches!(self, Self::Missing(_, own) | Self::Damaged(_, own, _) if *own == kind)
+    }
+}
+
 /// The purpose of a node's file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileKind {
@@ -120,6 +127,8 @@ pub enum FileKind {
     Configuration,
     /// The token with which the node starts.
     Token,
+    /// The secret that proves that an agent owns its name. Nothing else has a copy.
+    NodePassword,
     /// A program of the container runtime, from a package of the same name.
     Runtime,
 }

@@ -90,9 +90,11 @@ fn file_finding(host: &HostObservation, inspection: &HostInspection, fault: &Fil
         FileKind::Unit => "service unit",
         FileKind::Configuration => "configuration",
         FileKind::Token => "token file",
+        FileKind::NodePassword => "node password",
         FileKind::Runtime => "container runtime",
     };
     let remedy = match kind {
+        FileKind::NodePassword => Remedy::replace(name),
         FileKind::Runtime => {
             Remedy::manual(format!("reinstall the package that provides {path} on {name}"))
         }

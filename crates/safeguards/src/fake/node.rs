@@ -209,6 +209,10 @@ impl FakeWorld {
                 .files
                 .insert(keys, FakeFile { content: Some("{}".into()), mode: 0o600 });
         }
+        if self.distribution == Distribution::Embedded {
+            let password = FakeFile { content: Some("password".into()), mode: 0o600 };
+            self.host(name).files.insert(format!("{}/node-password", layout.data_dir), password);
+        }
         let configured = self.configured(name);
         let version = k3s_binary_version(self.text(name, &layout.binary).as_bytes());
         self.started.push(name.to_owned());

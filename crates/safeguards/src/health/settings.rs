@@ -1,12 +1,15 @@
 //! Derives from the inventory and the installed settings what a healthy cluster has.
 
 use k3sup_rs_cluster::health::{HealthFacts, HealthScope, HealthSettings, HostHealthFacts};
+use k3sup_rs_protocol::ReadResult;
 use k3sup_rs_protocol::layout::{Distribution, Role};
 use k3sup_rs_runner::hosts::fleet::FleetHost;
 use k3sup_rs_runner::hosts::host::HostRun;
+use serde_json::Value as Json;
 
 use crate::Run;
 use crate::node::settings_of;
+use crate::survey::drop_ins;
 
 /// Returns whether an observation of `scope` contacts the hosts of `role`.
 pub(super) fn is_contacted(role: Option<Role>, scope: HealthScope) -> bool {
@@ -86,11 +89,22 @@ fn health_settings(run: &Run<'_>, server: &HostRun) -> HealthSettings {
     settings
 }
 
-/// Returns a setting of the node as text: the one that K3s has installed, or else the inventory's.
+/// Returns a setting of the node as text: the one that is installed, or else the inventory's.
 fn node_setting(run: &Run<'_>, host: &HostRun, key: &str) -> Option<String> {
+    if let Some(config) = built_in_config(run, host) {
+        return config.get(key).map(|value| drop_ins::arguments(value).join(" "));
+    }
     let facts = host.facts().filter(|_| run.fleet.distribution == Distribution::K3s);
     let installed = facts.and_then(|facts| facts.k3s.iter().find_map(|it| it.settings.get(key)));
     installed.map(|values| values.join(" ")).or_else(|| settings_of(host).config_text(key))
+}
+
+fn built_in_config(run: &Run<'_>, host: &HostRun) -> Option<Json> {
+    let location = run.cluster.locations.get(host.name()).filter(|node| node.k3s.is_none())?;
+    let Ok(ReadResult::File(Some(bytes))) = host.host_state.answer(&location.config_read())? else {
+        return None;
+    };
+    drop_ins::parse(&location.layout.config_file, &String::from_utf8_lossy(bytes))
 }
 
 fn is_switched_on(run: &Run<'_>, host: &HostRun, key: &str) -> bool {

@@ -19,7 +19,7 @@ use serde_json::Value as Json;
 use crate::cluster::ClusterState;
 use crate::observe::{ClusterRun as _, state_reads};
 use crate::phases::repair::gets_release;
-use crate::survey::inspection::{cluster_networks, inspect_host};
+use crate::survey::inspection::{cluster_networks, inspect_host, start_files};
 use crate::survey::reader::Reader;
 use crate::survey::{SurveyDepth, drop_ins};
 use crate::{NodeLocation, Run};
@@ -114,8 +114,8 @@ impl<'r, 'a> Observation<'r, 'a> {
         errors.first().map_or(Ok(value), |reason| Err(self.fail(host, reason)))
     }
 
-    /// Returns the state of the files and the service of a node. A node does not start with a setting that cannot
-    /// be read. Any other such part is only reported: a hung disk may be the reason for a reboot.
+    /// Returns the state of the files and the service of a node. A node does not start if one of its [`start_files`]
+    /// cannot be read. Any other such part is only reported: a hung disk may be the reason for a reboot.
     pub(super) fn inspection(
         &self,
         host: &HostRun,
@@ -124,7 +124,7 @@ impl<'r, 'a> Observation<'r, 'a> {
         let depth = SurveyDepth { basics: true, node: true, ..SurveyDepth::default() };
         let ((inspection, of_settings), mut errors) = self.with_reader(host, |reader| {
             let inspection = inspect_host(self.run, host, location, depth, reader);
-            (inspection, reader.errors_below(&location.layout.config_dir))
+            (inspection, reader.errors_below(&start_files(&location.layout)))
         })?;
         errors.retain(|reason| !of_settings.contains(reason));
         for reason in &of_settings {

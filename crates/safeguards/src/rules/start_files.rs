@@ -110,7 +110,7 @@ impl RestartKind {
             FileFault::Damaged(path, _, reason) if foreign.contains(path) => {
                 Some((path, format!("damaged: {reason}")))
             }
-            _ if self == Self::NewSettings => None,
+            _ if self == Self::NewSettings && !fault.is_of(FileKind::NodePassword) => None,
             // A node that has joined needs the token file, but may not need its content.
             FileFault::Damaged(_, FileKind::Token | FileKind::Runtime, _)
             | FileFault::NewerPasswords(_) => None,
@@ -138,13 +138,13 @@ fn failing_starts(intent: &Intent, nodes: &[Node<'_>]) -> Option<Problem> {
     let (mut lines, mut repairs, mut has_damaged_credentials) = (Vec::new(), Vec::new(), false);
     for Node { host, location, found, reboots, is_disabled } in nodes {
         let name = host.name();
-        for (path, state) in found
-            .file_faults
-            .iter()
-            .filter_map(|fault| intent.restart.obstacle(fault, &found.foreign_drop_ins))
-        {
+        for fault in &found.file_faults {
+            let obstacle = intent.restart.obstacle(fault, &found.foreign_drop_ins);
+            let Some((path, state)) = obstacle else { continue };
             lines.push(format!("{name}: {path} is {state}"));
-            if found.is_adopted || found.foreign_drop_ins.contains(path) {
+            if fault.is_of(FileKind::NodePassword) {
+                repairs.push(Remedy::replace(name));
+            } else if found.is_adopted || found.foreign_drop_ins.contains(path) {
                 repairs.push(Remedy::manual(format!(
                     "repair {path} on {name}, which is not from the inventory"
                 )));

@@ -61,11 +61,10 @@ pub(super) fn untried(
     paths.retain(|path| is_foreign(path));
     let paths = changed_since_start(&paths, &layout.service, reader).unwrap_or_default();
     let siblings = reader.files_in(&format!("{}.d", layout.config_file), &[""]);
-    let mut parse =
-        |path: &str| Some(yaml::parse(path, &reader.text(path)?).ok()?.root().to_json());
+    let mut read = |path: &str| parse(path, &reader.text(path)?);
     let describe = |path: String| UntriedDropIn {
-        settings: parse(&path).filter(|_| path.starts_with(&layout.config_file)),
-        base: parse(&layout.config_file).unwrap_or_default(),
+        settings: read(&path).filter(|_| path.starts_with(&layout.config_file)),
+        base: read(&layout.config_file).unwrap_or_default(),
         rejected_path: rejected_path(&path, &siblings),
         path,
     };
@@ -113,20 +112,17 @@ pub(crate) fn killing_pods(mut files: Vec<(String, String)>) -> Option<String> {
     (!["process", "none"].contains(&mode.as_str())).then_some(path)
 }
 
-/// Describes each key of the host's `config` to which a later file gives another value.
-pub(super) fn overrides(
-    run: &Run<'_>,
-    host: &HostRun,
-    layout: &Layout,
-    reader: &mut Reader<'_>,
-) -> Vec<String> {
+/// Describes each setting that `up` has written, and to which a later file gives another value.
+pub(super) fn overrides(run: &Run<'_>, layout: &Layout, reader: &mut Reader<'_>) -> Vec<String> {
     let paths = of_configuration(run, layout, reader);
     if !paths.iter().any(|path| is_foreign(path)) {
         return Vec::new();
     }
     let files: Vec<_> =
         paths.into_iter().filter_map(|path| Some((reader.text(&path)?, path))).collect();
-    compare(&settings_of(host).config().into(), &files)
+    let written = reader.text(&layout.config_file);
+    let written = written.and_then(|text| parse(&layout.config_file, &text));
+    written.map_or_default(|settings| compare(&settings, &files))
 }
 
 /// Describes each setting that the run changes on `host`, and to which something on the host gives another value.
@@ -137,7 +133,6 @@ pub(crate) fn overridden_changes(
     reader: &mut Reader<'_>,
 ) -> Vec<String> {
     let Some(planned) = run.policy.planned_files.get(host.name()) else { return Vec::new() };
-    let parse = |path: &str, text: &str| Some(yaml::parse(path, text).ok()?.root().to_json());
     let mut changes = serde_json::Map::new();
     for (path, text) in planned.iter().filter(|it| it.0.starts_with(&layout.config_file)) {
         let current = reader.text(path).and_then(|text| parse(path, &text)).unwrap_or_default();
@@ -194,17 +189,21 @@ fn describe_override(path: &str, key: &str) -> String {
 
 /// `files` has the text and the path of each drop-in. A key that ends in `+` appends, so it replaces nothing.
 fn compare(config: &Json, files: &[(String, String)]) -> Vec<String> {
-    let parse = |(text, path): &(String, String)| {
-        Some((yaml::parse(path, text).ok()?.root().to_json(), path.clone()))
-    };
-    let files: Vec<(Json, String)> = files.iter().filter_map(parse).collect();
+    let files: Vec<_> =
+        files.iter().filter_map(|(text, path)| Some((parse(path, text)?, path))).collect();
     let describe = |(key, wanted): (&String, &Json)| {
         let (actual, path) =
             files.iter().rev().find_map(|(it, path)| Some((it.get(key)?, path)))?;
         (is_foreign(path) && !wanted.is_null() && arguments(actual) != arguments(wanted))
             .then(|| describe_override(path, key))
     };
-    config.as_object().into_iter().flatten().filter_map(describe).collect()
+    let settings = config.as_object().into_iter().flatten();
+    settings.filter(|(key, _)| !key.ends_with('+')).filter_map(describe).collect()
+}
+
+/// Returns the settings in a file, unless it is damaged, which is a finding of its own.
+pub(crate) fn parse(path: &str, text: &str) -> Option<Json> {
+    Some(yaml::parse(path, text).ok()?.root().to_json())
 }
 
 /// Returns a value as the node passes it on: `1`, `"1"` and `[1]` are the same.

@@ -78,6 +78,17 @@ pub(crate) fn store_directory(layout: &Layout) -> String {
     format!("{}/server/db/etcd", layout.data_dir)
 }
 
+/// Returns the files and directories that a node reads before it can start.
+pub(crate) fn start_files(layout: &Layout) -> [String; 4] {
+    let Layout { config_dir, unit_file, env_file, .. } = layout.clone();
+    [config_dir, unit_file, env_file, node_password(layout)]
+}
+
+/// Returns the file with which a built-in agent proves that it owns its name.
+fn node_password(layout: &Layout) -> String {
+    format!("{}/node-password", layout.data_dir)
+}
+
 /// Calls `inspect` with the index of each reachable host, and again after each round of its reads.
 async fn read_until_known<T>(
     run: &mut Run<'_>,
@@ -332,7 +343,7 @@ fn inspect_files(
     inspection.pod_killing_drop_in =
         drop_ins::killing_pods(texts.collect()).filter(|_| inspection.has_kubelet);
     if adopted.is_none() {
-        inspection.overrides = drop_ins::overrides(run, host, layout, reader);
+        inspection.overrides = drop_ins::overrides(run, layout, reader);
     }
     let mut required =
         vec![(&layout.binary, FileKind::Binary), (&layout.unit_file, FileKind::Unit)];
@@ -342,6 +353,8 @@ fn inspect_files(
     if reader.text(&layout.config_file).is_some_and(|text| text.contains(&layout.token_file)) {
         required.push((&layout.token_file, FileKind::Token));
     }
+    // The service does without this file, but not with one that cannot be read.
+    reader.text(&layout.env_file);
     let mut faults: Vec<FileFault> =
         required.iter().filter_map(|(path, kind)| file_fault(reader, path, *kind)).collect();
     // A host on which nothing is installed has one finding, not one for each file.
@@ -349,6 +362,13 @@ fn inspect_files(
         return;
     }
     faults.extend(configuration_fault(run, role, layout, &drop_ins, reader));
+    // An agent writes its password when it first registers.
+    if location.k3s.is_none()
+        && role == Role::Agent
+        && run.cluster.view(host).is_some_and(|view| view.ready)
+    {
+        faults.extend(file_fault(reader, &node_password(layout), FileKind::NodePassword));
+    }
     let registries = settings_of(host).config_text("private-registry");
     let registries = registries.unwrap_or_else(|| format!("{}/registries.yaml", layout.config_dir));
     if let Some(fault) = location.k3s.as_ref().and_then(|_| edit_fault(&registries, layout, reader))
@@ -429,6 +449,7 @@ fn file_fault(reader: &mut Reader<'_>, path: &str, kind: FileKind) -> Option<Fil
         FileKind::Token if Token::parse(&reader.text(path)?).is_err() => {
             "it holds no token".to_owned()
         }
+        FileKind::NodePassword if reader.text(path)?.trim().is_empty() => "it is blank".to_owned(),
         _ => return None,
     };
     Some(FileFault::Damaged(path.to_owned(), kind, reason))

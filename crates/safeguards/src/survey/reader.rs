@@ -54,9 +54,14 @@ impl<'a> Reader<'a> {
         outcome.as_ref().ok()
     }
 
-    /// Returns the messages of the failed reads of files below `directory`.
-    pub(crate) fn errors_below(&self, directory: &str) -> Vec<String> {
-        let is_below = |read: &Read| matches!(read, Read::File { path, .. } | Read::Directory { path } if Path::new(path).starts_with(directory));
+    /// Returns the messages of the failed reads of files at or below one of `roots`.
+    pub(crate) fn errors_below(&self, roots: &[String]) -> Vec<String> {
+        let is_below = |read: &Read| match read {
+            Read::File { path, .. } | Read::Directory { path } => {
+                roots.iter().any(|root| Path::new(path).starts_with(root))
+            }
+            _ => false,
+        };
         let reads = self.state.reads().into_iter().filter(is_below);
         reads
             .filter_map(|read| Some(self.state.answer(&read)?.as_ref().err()?.message.clone()))
