@@ -2,7 +2,8 @@
 
 mod watch;
 
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::advice::Remedy;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ops::journal::now_unix_s;
 use k3sup_rs_ops::status::{ensure_writable, overview};
 
@@ -18,7 +19,7 @@ Examples:
   k3sup-rs status -i inventory.yaml
   k3sup-rs status -i inventory.yaml --watch   refresh every 2 seconds and show each host's load
 
-Exits with 1 if the cluster has no quorum or its store has an alarm, and with 4 if no server
+Exits with 1 if the cluster has no quorum, no ready API server or an alarm, and with 4 if no server
 responds.")]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -50,5 +51,10 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
             output::line(&report::cluster::full_status(&overview, now_unix_s(), layout))?;
         }
     }
-    ensure_writable(&context, &overview.view)
+    ensure_writable(&context, &overview.view)?;
+    if overview.lacks_api() {
+        let failure = Failure::new(ExitCode::Error, "no API server is ready");
+        return Err(failure.hint(Remedy::run("doctor").which("looks for the cause")));
+    }
+    Ok(())
 }

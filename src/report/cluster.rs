@@ -76,7 +76,7 @@ fn verdict(overview: &Overview, warnings: usize) -> String {
         "is down: its store has no leader".to_owned()
     } else if !view.alarms.is_empty() {
         "is failing: its store has an alarm".to_owned()
-    } else if failed_apis > 0 && api_servers.iter().all(|it| it.ready != Some(true)) {
+    } else if overview.lacks_api() {
         "is down: no API server is ready".to_owned()
     } else if warnings > 0 {
         format!("needs attention: {} below", count(warnings, "warning"))

@@ -175,7 +175,8 @@ fn up_repairs_a_cluster_whose_configurations_are_empty() {
         cluster.fleet.reboot(host, false);
     }
     wait_for("the verdict", || {
-        cluster.run("status", &[]).1.contains("is down: no API server is ready").then_some(())
+        let (code, text) = cluster.run("status", &[]);
+        (code == Some(1) && text.contains("is down: no API server is ready")).then_some(())
     });
     cluster.ok("up", &[]);
     cluster.wait_for_replicas("web", "2");

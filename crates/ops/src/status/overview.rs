@@ -52,6 +52,12 @@ pub struct ApiServerStatus {
 }
 
 impl Overview {
+    /// Returns whether the cluster has API servers, and none of them is known to be ready.
+    pub fn lacks_api(&self) -> bool {
+        let has = |ready| self.api_servers.iter().any(|server| server.ready == Some(ready));
+        has(false) && !has(true)
+    }
+
     /// Returns the Node object of `node`.
     pub fn kubernetes_node(&self, node: &NodeView) -> Option<&NodeState> {
         self.kubernetes_nodes.iter().flatten().find(|state| state.name == node.name)
