@@ -174,6 +174,16 @@ fn user_data_for_k3s_has_the_settings_of_its_role_and_the_inventorys_channel() {
 }
 
 #[test]
+fn user_data_has_the_files_that_a_profile_names() {
+    let (fixture, vars) = (RenderFixture::new(), "{distribution: k3s, cluster_hardened: true}");
+    let file = fixture.file("data", &["cloud-init", "--host", "server2", "-e", vars], &[]);
+    let text = std::fs::read_to_string(file).unwrap();
+    for expected in ["kind: Policy", "kind: AdmissionConfiguration"] {
+        assert!(text.contains(expected), "{expected}: {text}");
+    }
+}
+
+#[test]
 #[ignore = "needs systemd and cloud-init: run `cargo xtask test`"]
 fn systemd_and_cloud_init_accept_the_rendered_files() {
     let fixture = RenderFixture::new();

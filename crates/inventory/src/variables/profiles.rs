@@ -16,6 +16,9 @@ pub(super) const PROFILES: [&str; 2] = ["cluster_audit", "cluster_hardened"];
 
 const API_SERVER: &str = "kube-apiserver-arg";
 
+/// The admission plugins of `cluster_hardened`.
+const PLUGINS: [&str; 3] = ["NodeRestriction", "DenyServiceExternalIPs", "EventRateLimit"];
+
 /// It is outside the node's directories, so that it outlasts a restore and a reset.
 const AUDIT_LOG: &str = "/var/log/kube-audit.log";
 
@@ -40,6 +43,9 @@ impl Profile<'_> {
             files.push(json!({ "dest": dest, "content": content }));
             dest
         };
+        if is_hardened && node.role == Role::Server {
+            add_plugins(config);
+        }
         let mut add = |key: &str, name: &str, value: &str| add_argument(config, key, name, value);
         if audits && node.role == Role::Server {
             let policy = file("audit-policy", include_str!("profiles/audit-policy.yaml"));
@@ -52,8 +58,6 @@ impl Profile<'_> {
         if is_hardened && node.role == Role::Server {
             let admission = file("admission", include_str!("profiles/admission.yaml"));
             add(API_SERVER, "admission-control-config-file", &admission);
-            let plugins = "NodeRestriction,DenyServiceExternalIPs,EventRateLimit";
-            add(API_SERVER, "enable-admission-plugins", plugins);
             add(API_SERVER, "service-account-extend-token-expiration", "false");
             add("kube-controller-manager-arg", "terminated-pod-gc-threshold", "1000");
         }
@@ -66,17 +70,47 @@ impl Profile<'_> {
 }
 
 fn add_argument(config: &mut Map<String, Json>, key: &str, name: &str, value: &str) {
+    edit_arguments(config, key, |arguments| {
+        if arguments.iter().all(|argument| value_of(argument, name).is_none()) {
+            // It comes first, so that the user's `name+=value` extends it.
+            arguments.insert(0, format!("{name}={value}").into());
+        }
+    });
+}
+
+/// Enables [`PLUGINS`] beside the user's own, except for those that the user disables.
+fn add_plugins(config: &mut Map<String, Json>) {
+    const ENABLE: &str = "enable-admission-plugins";
+    edit_arguments(config, API_SERVER, |arguments| {
+        let [enabled, disabled] = [ENABLE, "disable-admission-plugins"].map(|name| {
+            let lists = arguments.iter().filter_map(|argument| value_of(argument, name));
+            lists.collect::<Vec<_>>().join(",")
+        });
+        let is_listed = |plugin| {
+            [&enabled, &disabled].iter().any(|list| list.split(',').any(|listed| listed == plugin))
+        };
+        let mut plugins: Vec<_> =
+            PLUGINS.into_iter().filter(|plugin| !is_listed(*plugin)).collect();
+        plugins.extend(enabled.split(',').filter(|plugin| !plugin.is_empty()));
+        arguments.retain(|argument| value_of(argument, ENABLE).is_none());
+        arguments.insert(0, format!("{ENABLE}={}", plugins.join(",")).into());
+    });
+}
+
+fn edit_arguments(config: &mut Map<String, Json>, key: &str, edit: impl FnOnce(&mut Vec<Json>)) {
     let appending = format!("{key}+");
     let key = if config.contains_key(&appending) { &appending } else { key };
-    let given = config.get(key).filter(|it| !it.is_null()).map_or(&[][..], as_list);
-    let has_name = |argument: &Json| {
-        scalar_text(argument).trim_start_matches('-').split('=').next() == Some(name)
-    };
-    if !given.iter().any(has_name) {
-        // It comes first, so that the user's `name+=value` extends it.
-        let arguments = [&[format!("{name}={value}").into()], given].concat();
-        config.insert(key.to_owned(), arguments.into());
-    }
+    let given = config.get(key).filter(|value| !value.is_null());
+    let mut arguments = given.map_or_default(|value| as_list(value).to_vec());
+    edit(&mut arguments);
+    config.insert(key.to_owned(), arguments.into());
+}
+
+/// Returns the value that `argument` gives to `name`, if it has that name.
+fn value_of(argument: &Json, name: &str) -> Option<String> {
+    let text = scalar_text(argument);
+    let (own, value) = text.split_once('=').unwrap_or((&text, ""));
+    (own.trim_start_matches('-') == name).then(|| value.to_owned())
 }
 
 #[cfg(test)]
@@ -95,5 +129,18 @@ mod tests {
         let ages: Vec<_> = arguments.filter(|it| it.starts_with("audit-log-max")).collect();
         assert_eq!(ages, ["audit-log-maxsize=100", "audit-log-maxbackup=10", "audit-log-maxage=7"]);
         assert_eq!(as_list(&value(&inventory, server, PROFILE_FILES)).len(), 2);
+    }
+
+    #[test]
+    fn the_users_admission_plugins_add_to_those_of_the_profile() {
+        let own = [
+            "--enable-admission-plugins=AlwaysPullImages",
+            "disable-admission-plugins=EventRateLimit",
+        ];
+        let mut config = Map::from_iter([(API_SERVER.to_owned(), json!(own))]);
+        add_plugins(&mut config);
+        let enabled =
+            "enable-admission-plugins=NodeRestriction,DenyServiceExternalIPs,AlwaysPullImages";
+        assert_eq!(config[API_SERVER], json!([enabled, own[1]]));
     }
 }

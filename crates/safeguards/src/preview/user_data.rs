@@ -3,16 +3,19 @@
 use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::is_secret_name;
+use k3sup_rs_inventory::variables::PROFILE_FILES;
 use k3sup_rs_protocol::layout::Role;
 use k3sup_rs_runner::context::RunContext;
 use k3sup_rs_runner::hosts::host::HostRun;
 use k3sup_rs_template::{RenderedText, Var, Vars};
+use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
 use super::bad_input;
 use super::config_check::{HostFiles, check_node_files};
 use super::planned_files::{ContentError, PlannedFile, visit_planned_files};
 use crate::Run;
+use crate::workloads::variables::list;
 
 /// The variable through which a template asks for the node's files.
 pub(super) const NODE_FILES: &str = "node_files";
@@ -62,7 +65,8 @@ pub(super) fn user_data_vars(
         run.context
             .warn(format!("user data cannot apply `{name}`; run `up` once the machine has booted"));
     }
-    let (files, directories) = new_node_files(run, host, is_set("first"))?;
+    let (mut files, directories) = new_node_files(run, host, is_set("first"))?;
+    files.extend(profile_files(run, vars)?);
     let contents = files.iter().map(|file| (file.path.clone(), file.content.text.clone()));
     check_node_files(run, host, &contents.collect::<HostFiles>())?;
     let token_file =
@@ -86,6 +90,22 @@ pub(super) fn user_data_vars(
             Var::Plain(withheld.iter().map(|file| json!(file.path)).collect()),
         ),
     ]))
+}
+
+/// Returns the files that the settings of `cluster_audit` and `cluster_hardened` name.
+fn profile_files(run: &Run<'_>, vars: &Vars) -> Result<Vec<NodeFile>, Failure> {
+    #[derive(Deserialize)]
+    struct File {
+        dest: String,
+        content: String,
+    }
+    let (files, _) = list::<File>(&run.context.engine, vars, PROFILE_FILES).map_err(bad_input)?;
+    let node_file = |File { dest, content }| NodeFile {
+        path: dest,
+        mode: "0600".to_owned(),
+        content: RenderedText { text: content, secret: false },
+    };
+    Ok(files.into_iter().map(node_file).collect())
 }
 
 /// Returns the files and directories that `site.yml` leaves on `host`. Programs are omitted,

@@ -15,7 +15,7 @@ mod releases;
 mod sources;
 pub(crate) mod users;
 pub(crate) mod validation;
-mod variables;
+pub(crate) mod variables;
 pub mod volumes;
 
 use std::sync::Arc;

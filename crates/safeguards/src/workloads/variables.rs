@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 
 /// Evaluates the list in the variable `name`. Also returns whether it holds a secret.
-pub(super) fn list<T: DeserializeOwned>(
+pub(crate) fn list<T: DeserializeOwned>(
     engine: &Engine,
     vars: &Vars,
     name: &str,
