@@ -7,9 +7,10 @@ use k3sup_rs_core::object_ref::ObjectRef;
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_protocol::health::{NodeState, Rollout, RolloutState, WorkloadCause};
 
+use super::storage;
 use crate::ClusterObjects;
 use crate::objects::{
-    Controller, Event, Job, Metadata, NetworkPolicy, Pod, PodSpec, Service, TargetPort, age,
+    Claim, Controller, Event, Job, Metadata, NetworkPolicy, Pod, PodSpec, Service, TargetPort, age,
 };
 use crate::workloads::{name_of, problems};
 
@@ -37,6 +38,8 @@ pub(super) struct Situation<'a> {
     pub(super) controllers: &'a [(&'static str, Controller)],
     pub(super) events: &'a [Event],
     pub(super) policies: &'a [NetworkPolicy],
+    /// The claims to which nothing can give a volume.
+    pub(super) claims_without_storage: Vec<&'a Claim>,
 }
 
 fn with_reason(text: &str, problem: Option<&Problem>) -> String {
@@ -73,14 +76,15 @@ impl<'a> Situation<'a> {
         objects: &'a ClusterObjects<'_>,
         nodes: &'a [NodeState],
     ) -> Result<Self, ReadError> {
-        Ok(Self {
-            nodes,
-            pods: objects.pods().await?,
-            services: objects.services().await?,
-            controllers: objects.controllers().await?,
-            events: objects.warnings().await?,
-            policies: objects.policies().await?,
-        })
+        let (pods, services, controllers, events, policies) = futures::try_join!(
+            objects.pods(),
+            objects.services(),
+            objects.controllers(),
+            objects.warnings(),
+            objects.policies()
+        )?;
+        let claims_without_storage = storage::hopeless_claims(objects, pods).await?;
+        Ok(Self { nodes, pods, services, controllers, events, policies, claims_without_storage })
     }
 
     /// Returns whether any pod can run. That is not so in a lab, or before the user installs a CNI plugin.
@@ -243,10 +247,12 @@ impl<'a> Situation<'a> {
                 format!("; each new pod must first be ready for {seconds} s (`minReadySeconds`)")
             }));
         }
-        if let RolloutState::Pending(text) = &mut state
-            && pods.iter().any(|pod| has_invalid_image(pod, controller))
-        {
-            state = RolloutState::Failed(std::mem::take(text));
+        if let RolloutState::Pending(text) = &mut state {
+            let storage = storage::problem(&self.claims_without_storage, controller, &pods);
+            if storage.is_some() || pods.iter().any(|pod| has_invalid_image(pod, controller)) {
+                text.extend(storage);
+                state = RolloutState::Failed(std::mem::take(text));
+            }
         }
         let mut rollout = self.rollout(&object, &pods, state);
         rollout.is_unobserved = !controller.is_observed();

@@ -9,6 +9,7 @@ mod manual_endpoints;
 pub(crate) mod outdated;
 pub(crate) mod pending;
 mod selections;
+mod storage;
 #[cfg(test)]
 mod tests;
 
@@ -117,8 +118,12 @@ pub(crate) async fn read(objects: &ClusterObjects<'_>) -> Result<Applications, A
     let (workloads, record) = (workloads?, record?);
     let (nodes, pods) = (objects.node_states().await?, objects.pods().await?);
     let mut rollouts = Vec::new();
+    let situation = if record.pending.is_empty() {
+        Situation::default()
+    } else {
+        Situation::observe(objects, &nodes).await?
+    };
     for entry in record.pending {
-        let situation = Situation::observe(objects, &nodes).await?;
         let mut parts = assess(objects.client, &situation, &entry).await?;
         // An entry whose objects are gone has nothing left to wait for.
         parts.resize_with(parts.len().max(1), Rollout::default);

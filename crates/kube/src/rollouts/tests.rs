@@ -113,6 +113,30 @@ fn an_invalid_image_fails_at_once_unless_it_has_been_corrected() {
 }
 
 #[test]
+fn a_claim_without_storage_fails_unless_the_new_revision_does_without_it() {
+    let claim = parse(json!({
+        "metadata": { "name": "data", "namespace": "shop" },
+        "spec": { "storageClassName": "fast" },
+    }));
+    let nodes = [node("a").state()];
+    for (revision, expected) in [("new", "Failed"), ("old", "Pending")] {
+        let mut pods = pods(&[(revision, "Unschedulable")]);
+        pods[0].spec.volumes = parse(json!([{ "persistentVolumeClaim": { "claimName": "data" } }]));
+        let controllers = &[("StatefulSet", set(json!({}), &pods))];
+        let situation = Situation {
+            nodes: &nodes,
+            pods: &pods,
+            controllers,
+            claims_without_storage: vec![&claim],
+            ..Situation::default()
+        };
+        let state = format!("{:?}", situation.object("StatefulSet", "shop", "db").unwrap().state);
+        assert!(state.starts_with(expected), "{state}");
+        assert_eq!(state.contains("no StorageClass `fast`"), expected == "Failed", "{state}");
+    }
+}
+
+#[test]
 fn only_a_deployment_is_held_up_by_its_old_pods() {
     for (kind, port, ready, expected) in [
         ("Deployment", 80, 1, true),
