@@ -30,18 +30,22 @@
           - "{{ 'own' if 'container-runtime-endpoint' in config | default({}) else 'containerd' }}"
           - "{{ kubernetes_source.images | length | string }}"
       register: missing_packages
+    # A host that cannot get nftables can still run everything but network policies, which `up` then refuses. Each run of
+    # the package manager takes seconds, so this tries all packages at once.
     - name: Install the missing packages
+      package:
+        name: "{{ missing_packages.stdout_lines }}"
+        state: present
+      failed_when: false
+      register: all_packages
+      when: "'nftables' in missing_packages.stdout_lines and kubernetes_node.addons.network_policies"
+    - name: Install the required packages
       package:
         name: "{{ missing_packages.stdout_lines | difference(['nftables']) }}"
         state: present
-      when: missing_packages.stdout_lines | difference(['nftables']) | length > 0
-    # A host without a package repository can still run everything but network policies, which `up` then refuses.
-    - name: Install nftables
-      package:
-        name: nftables
-        state: present
-      failed_when: false
-      when: "'nftables' in missing_packages.stdout_lines and kubernetes_node.addons.network_policies"
+      when:
+        - missing_packages.stdout_lines | difference(['nftables']) | length > 0
+        - not (ansible_check_mode and all_packages is changed)
     # Debian's package starts a containerd that only Docker would use. A Docker that is installed later starts it again.
     - name: Stop the service of the new containerd package
       shell: command -v dockerd || [ ! -e /run/containerd/containerd.sock ] || systemctl disable --now containerd

@@ -125,6 +125,17 @@ pub(crate) async fn group_path(client: &Client, group: &str) -> Result<Option<St
     Ok(found.pointer("/preferredVersion/groupVersion").and_then(Json::as_str).map(version_path))
 }
 
+/// Returns the resources of `api_version`, without subresources. One that is not served has none.
+pub(crate) async fn resources(
+    client: &Client,
+    api_version: &str,
+) -> Result<Vec<Resource>, ApiError> {
+    let list = client.find::<ResourceList>(&version_path(api_version)).await?;
+    let mut resources = list.map_or_default(|list| list.resources);
+    resources.retain(|resource| !resource.name.contains('/'));
+    Ok(resources)
+}
+
 /// Asks an API server about each API version once.
 pub struct Discovery<'a> {
     client: &'a Client,
@@ -140,10 +151,8 @@ impl<'a> Discovery<'a> {
     /// Returns the resources of `api_version`, without subresources. One that is not served has none.
     pub async fn resources(&mut self, api_version: &str) -> Result<&[Resource], ApiError> {
         if !self.versions.contains_key(api_version) {
-            let list = self.client.find::<ResourceList>(&version_path(api_version)).await?;
-            let mut resources = list.map_or_default(|list| list.resources);
-            resources.retain(|resource| !resource.name.contains('/'));
-            self.versions.insert(api_version.to_owned(), resources);
+            let found = resources(self.client, api_version).await?;
+            self.versions.insert(api_version.to_owned(), found);
         }
         Ok(self.versions.get(api_version).map_or(&[], Vec::as_slice))
     }

@@ -7,9 +7,9 @@ use k3sup_rs_protocol::ApiError;
 use serde::Deserialize;
 use serde_json::Value as Json;
 
-use super::listing::LISTS_AT_ONCE;
+use super::listing::{CONCURRENCY, LISTS_AT_ONCE};
 use super::{charts, items, text};
-use crate::discovery::{Discovery, ObjectName, version_path};
+use crate::discovery::{ObjectName, resources, version_path};
 use crate::{Client, escape};
 
 pub(super) const HELM_RELEASE: &str = "meta.helm.sh/release-name";
@@ -85,15 +85,14 @@ pub(super) async fn list_owned(
             versions.push((text(group, "/name"), text(version, "/groupVersion")));
         }
     }
-    let (mut discovery, mut listed) = (Discovery::new(client), BTreeSet::new());
-    let mut lists = Vec::new();
-    for (group, version) in versions {
-        // These APIs store nothing, and are unavailable whenever their pod is.
-        if group.ends_with("metrics.k8s.io") {
-            continue;
-        }
+    // These APIs store nothing, and are unavailable whenever their pod is.
+    versions.retain(|(group, _)| !group.ends_with("metrics.k8s.io"));
+    let reads: Vec<_> = versions.iter().map(|(_, version)| resources(client, version)).collect();
+    let served: Vec<_> = stream::iter(reads).buffered(CONCURRENCY).collect().await;
+    let (mut lists, mut listed) = (Vec::new(), BTreeSet::new());
+    for ((group, version), resources) in versions.into_iter().zip(served) {
         let failed = move |error: ApiError| ApiError::other(format!("{version}: {error}"));
-        for resource in discovery.resources(version).await.map_err(failed)? {
+        for resource in resources.map_err(failed)? {
             let supports = |verb: &str| resource.verbs.iter().any(|other| other == verb);
             let is_relevant = supports("list")
                 && supports("delete")
@@ -103,7 +102,7 @@ pub(super) async fn list_owned(
                 continue;
             }
             let path = format!("{}{scope}/{}", version_path(version), resource.name);
-            let kind = resource.kind.clone();
+            let kind = resource.kind;
             lists.push(async move { list_kind(client, &path, &kind).await.map_err(failed) });
         }
     }

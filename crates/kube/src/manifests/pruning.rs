@@ -1,8 +1,9 @@
 //! Decides what happens to the objects that have left the inventory.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures::future::join_all;
+use futures::{StreamExt as _, stream};
 use k3sup_rs_protocol::{ApiError, EmptySource, ObjectChange, ObjectChangeKind};
 use serde::Deserialize as _;
 use serde_json::{Value as Json, json};
@@ -214,8 +215,20 @@ pub(super) async fn delete(
     let groups = stale.chunk_by(|one, next| {
         one.name.kind == next.name.kind || may_go_together(&one.name, &next.name)
     });
-    for objects in groups.rev().flat_map(|objects| objects.rchunks(listing::CONCURRENCY)) {
-        let results = join_all(objects.iter().rev().map(|object| delete_one(client, object))).await;
+    for objects in groups.rev() {
+        // After a failure, those that were sent must still end, so that they are reported.
+        let has_failed = &AtomicBool::new(false);
+        let delete = |object| async move {
+            if has_failed.load(Ordering::Relaxed) {
+                return Ok(None);
+            }
+            delete_one(client, object)
+                .await
+                .inspect_err(|_| has_failed.store(true, Ordering::Relaxed))
+        };
+        let deletions: Vec<_> = objects.iter().rev().map(delete).collect();
+        let results: Vec<_> =
+            stream::iter(deletions).buffered(listing::CONCURRENCY).collect().await;
         messages.extend(results.iter().flatten().flatten().cloned());
         results.into_iter().try_for_each(|result| result.map(drop))?;
     }

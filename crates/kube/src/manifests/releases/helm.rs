@@ -193,7 +193,9 @@ impl Helm<'_> {
         release: &HelmRelease,
         arguments: &[&str],
     ) -> Result<Output, ApiError> {
-        let options = ["--values=-", "--output=json", &self.timeout_option()];
+        // Helm would download the API's schemas, only to learn that the API server validates the objects itself.
+        let skip_schemas = "--disable-openapi-validation";
+        let options = ["--values=-", "--output=json", skip_schemas, &self.timeout_option()];
         let mut command = self.chart_command(release, &[arguments, &options].concat())?;
         command.args([&release.name, &release.chart]);
         self.run(command, Some(release)).await

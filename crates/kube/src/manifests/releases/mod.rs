@@ -46,6 +46,9 @@ pub fn encode_chart_file(content: &[u8]) -> ApiBody {
     ApiBody(STANDARD.encode(content))
 }
 
+/// Helm can take hundreds of MiB for a large chart, beside the control plane of a small server.
+const READERS_AT_ONCE: usize = 2;
+
 /// The inventory's releases, and those that earlier runs have recorded.
 pub(super) struct Releases<'a> {
     client: &'a Client,
@@ -135,7 +138,10 @@ impl<'a> Releases<'a> {
         warnings: &mut Vec<String>,
     ) -> Result<bool, ApiError> {
         let name = name_of(release);
-        if self.history(&name).await?.state(release) == State::Current {
+        // `run_helm` looks again at one that was due.
+        if self.current.contains(&name)
+            && self.history(&name).await?.state(release) == State::Current
+        {
             return Ok(!self.was_ready(release));
         }
         let result = self.run_helm(release, staying, timeout, warnings).await;

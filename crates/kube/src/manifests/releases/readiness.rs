@@ -25,8 +25,11 @@ pub(super) async fn wait(
 ) -> Result<(), ApiError> {
     let started_at = Instant::now();
     let nodes: Json = retry(|| client.get("/api/v1/nodes?limit=1")).await?;
+    if items(&nodes, "/items").is_empty() {
+        return Ok(());
+    }
     let mut pods = Watch::start(client, PODS).await;
-    while !items(&nodes, "/items").is_empty() && started_at.elapsed() < timeout {
+    while started_at.elapsed() < timeout {
         let workloads =
             retry(|| async { unready(&ClusterObjects::new(client), release).await }).await?;
         if workloads.is_empty() {

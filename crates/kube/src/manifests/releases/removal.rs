@@ -3,67 +3,79 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use k3sup_rs_protocol::ApiError;
 use serde::Deserialize as _;
 use serde_json::Value as Json;
+use tokio::sync::OnceCell;
 
-use super::helm::check_run;
-use super::{OUR_MANAGERS, Releases, annotation, name_of, release_of};
+use super::helm::{Helm, check_run};
+use super::{OUR_MANAGERS, READERS_AT_ONCE, Releases, annotation, name_of, release_of};
 use crate::client::POLL_INTERVAL;
 use crate::discovery::{Discovery, ObjectName};
 use crate::manifests::dependents::{self, HELM_POLICY, PartialObject};
+use crate::manifests::ledger::Entry;
+use crate::manifests::listing::find_all;
 use crate::manifests::pruning::{Fate, StaleObject, fate_of_owner, reason_to_keep};
 use crate::manifests::references::Users;
 use crate::manifests::services::{Staying, find_taken_port};
 use crate::manifests::successors::{check_selector, selects};
-use crate::manifests::{find, text, uid};
+use crate::manifests::{text, uid};
 
-impl Releases<'_> {
+impl<'a> Releases<'a> {
     /// Decides about each release that has left the inventory. `staying` has the UIDs of the
     /// manifests' objects.
     pub(super) async fn stale(
         &self,
         staying: &BTreeSet<String>,
     ) -> Result<Vec<StaleObject>, ApiError> {
-        let mut stale = Vec::new();
-        for entry in self.ledger.entries.iter().rev() {
-            let name = entry.name.clone();
-            if self.set.releases.iter().any(|release| name_of(release) == name) {
-                continue;
-            }
-            let history = self.history(&name).await?;
-            let mut live = Vec::new();
-            let fate = if !history.exists() {
-                Fate::Forget
-            } else if let Some(source) = self.ledger.possible_source(&self.set.empty_sources, &name)
-            {
-                Fate::Postpone(source.message.clone())
-            } else if let Some(reason) = entry.reason_to_keep() {
-                Fate::Keep(reason)
-            } else if history.is_ours() {
-                let fate = async {
-                    live = self.uninstalled_objects(&name, history.last_revision()).await?;
-                    self.fate_of(&name, &live, staying).await
-                };
-                fate.await.unwrap_or_else(|error| Fate::Postpone(error.to_string()))
-            } else {
-                Fate::Keep("somebody else has made its last revision".to_owned())
+        let has_left =
+            |entry: &&Entry| self.set.releases.iter().all(|release| name_of(release) != entry.name);
+        let entries: Vec<_> = self.ledger.entries.iter().rev().filter(has_left).collect();
+        let helm = OnceCell::new();
+        let reads: Vec<_> =
+            entries.into_iter().map(|entry| self.read_stale(entry, &helm).boxed()).collect();
+        let mut stale: Vec<_> = stream::iter(reads).buffered(READERS_AT_ONCE).try_collect().await?;
+        let owners: Vec<_> = stale.iter().flat_map(StaleObject::objects).collect();
+        let owned = dependents::list_owned(self.client, &owners).await;
+        for release in stale.iter_mut().filter(|release| release.is_deleted()) {
+            let fate = match &owned {
+                Ok(owned) => self.fate_of(release, owned, staying).await,
+                Err(error) => Err(error.clone()),
             };
-            stale.push(StaleObject { name, path: String::new(), live: live.into(), fate });
+            release.fate = fate.unwrap_or_else(|error| Fate::Postpone(error.to_string()));
         }
         Ok(stale)
     }
 
-    async fn uninstalled_objects(
+    /// Returns a release that has left the inventory, with the fate that its records suggest.
+    async fn read_stale(
         &self,
-        name: &ObjectName,
-        revision: u64,
-    ) -> Result<Vec<Json>, ApiError> {
-        let helm = self.lock_helm(Duration::ZERO).await?;
-        let mut objects = helm.objects(name, revision).await?;
-        // `helm uninstall` reads the policy in the chart's output, and not in the cluster.
-        objects.retain(|object| annotation(object, HELM_POLICY) != "keep");
-        self.live(objects).await
+        entry: &Entry,
+        helm: &OnceCell<Helm<'a>>,
+    ) -> Result<StaleObject, ApiError> {
+        let (name, mut live) = (entry.name.clone(), Vec::new());
+        let history = self.history(&name).await?;
+        let fate = if !history.exists() {
+            Fate::Forget
+        } else if let Some(source) = self.ledger.possible_source(&self.set.empty_sources, &name) {
+            Fate::Postpone(source.message.clone())
+        } else if let Some(reason) = entry.reason_to_keep() {
+            Fate::Keep(reason)
+        } else if history.is_ours() {
+            let read = async {
+                let helm = helm.get_or_try_init(|| self.lock_helm(Duration::ZERO)).await?;
+                let mut objects = helm.objects(&name, history.last_revision()).await?;
+                // `helm uninstall` reads the policy in the chart's output, and not in the cluster.
+                objects.retain(|object| annotation(object, HELM_POLICY) != "keep");
+                live = self.live(objects).await?;
+                Ok(Fate::Delete(Vec::new()))
+            };
+            read.await.unwrap_or_else(|error: ApiError| Fate::Postpone(error.to_string()))
+        } else {
+            Fate::Keep("somebody else has made its last revision".to_owned())
+        };
+        Ok(StaleObject { name, path: String::new(), live: live.into(), fate })
     }
 
     /// Refuses an upgrade from the objects `old` to `new` that deletes what pruning would keep.
@@ -135,29 +147,26 @@ impl Releases<'_> {
 
     /// Returns those of `objects` that exist, as the cluster has them.
     async fn live(&self, objects: Vec<Json>) -> Result<Vec<Json>, ApiError> {
-        let (mut discovery, mut live) = (Discovery::new(self.client), Vec::new());
-        for object in objects {
-            let found = find(self.client, &mut discovery, &ObjectName::of(&object)).await?;
-            live.extend(found.map(|(_, object)| object));
-        }
-        Ok(live)
+        let names: Vec<_> = objects.iter().map(ObjectName::of).collect();
+        let discovery = &mut Discovery::new(self.client);
+        let found = find_all(discovery, self.client, names.iter().collect()).await?;
+        Ok(found.into_iter().filter_map(|found| found?.live).collect())
     }
 
     async fn fate_of(
         &self,
-        release: &ObjectName,
-        live: &[Json],
+        release: &StaleObject,
+        owned: &[PartialObject],
         staying: &BTreeSet<String>,
     ) -> Result<Fate, ApiError> {
-        let owned = dependents::list_owned(self.client, &live.iter().collect::<Vec<_>>()).await?;
-        let mut deleted = Vec::new();
+        let (live, mut deleted) = (release.objects(), Vec::new());
         for object in live {
-            match fate(release, object, &owned, staying) {
+            match fate(&release.name, object, owned, staying) {
                 Fate::Delete(names) => deleted.extend(names),
                 other => return Ok(other),
             }
         }
-        let dependents = live.iter().flat_map(|object| dependents::of(object, &owned));
+        let dependents = live.iter().flat_map(|object| dependents::of(object, owned));
         let leaving =
             dependents.map(|it| it.metadata.uid.clone()).chain(live.iter().map(uid)).collect();
         let users = Users::new(self.client, &leaving);
