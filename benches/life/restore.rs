@@ -1,11 +1,12 @@
-//! Restores 100,000 keys to three members, with `k3sup-rs restore` and with the procedure in etcd's
-//! manual.
+//! Restores 100,000 keys to three members, with `k3sup-rs restore`, and with the procedure in etcd's
+//! manual on both stores.
 
 use std::time::{Duration, Instant};
 
 use k3sup_rs_store::rpc::client::TlsFiles;
 use k3sup_rs_store::rpc::pb::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
 
+use super::cluster::{Cluster, Transport};
 use super::support::Lab;
 use super::support::store::Store;
 use super::{CALL_TIMEOUT, clients, cluster, print};
@@ -21,7 +22,10 @@ const BATCH: usize = 125;
 
 pub(crate) fn run(rounds: usize) {
     print("restore 100k keys to 3", "ours", (0..rounds).map(|_| ours()).collect());
-    let etcd: Option<Vec<_>> = (0..rounds).map(|_| etcd()).collect();
+    let standalone = |_| by_hand(cluster::standalone(3, Transport::MutualTls), true);
+    print("the same as in etcd's manual", "ours", (0..rounds).map(standalone).collect());
+    let etcd: Option<Vec<_>> =
+        (0..rounds).map(|_| Some(by_hand(cluster::etcd(3)?, false))).collect();
     if let Some(spans) = etcd {
         print("restore 100k keys to 3", "etcd", spans);
     }
@@ -43,17 +47,16 @@ fn ours() -> Duration {
 }
 
 /// Measures from stopping the first member until every member has all keys and a write succeeds.
-fn etcd() -> Option<Duration> {
-    let mut cluster = cluster::etcd(3)?;
+fn by_hand(mut cluster: Cluster, is_ours: bool) -> Duration {
     let (endpoints, tls) = (cluster.endpoints.clone(), cluster.tls.clone());
     fill(&endpoints, &tls);
     let snapshot = cluster.dir().join("snapshot.db");
     let bytes = Store::with(&endpoints[..1], &tls).snapshot().expect("a snapshot");
     std::fs::write(&snapshot, bytes).expect("written");
     let started_at = Instant::now();
-    cluster.restore_etcd(&snapshot);
+    cluster.restore_as_etcd(&snapshot, is_ours);
     written(&endpoints, &tls);
-    Some(started_at.elapsed())
+    started_at.elapsed()
 }
 
 fn fill(endpoints: &[String], tls: &TlsFiles) {

@@ -355,12 +355,16 @@ impl Cluster {
     }
 
     /// Restores `snapshot` as etcd's manual describes, without pauses: stops all members, restores
-    /// their data in parallel, and starts them.
-    pub(crate) fn restore_etcd(&mut self, snapshot: &Path) {
+    /// their data in parallel, and starts them. The members become ours if `is_ours`, and else etcd's.
+    pub(crate) fn restore_as_etcd(&mut self, snapshot: &Path, is_ours: bool) {
         self.members.clear();
+        let ours = program();
+        let words = |name| [ours.as_str()].into_iter().filter(|_| is_ours).chain([name]).collect();
+        let (etcdctl, etcd): (Vec<_>, Vec<_>) = (words("etcdctl"), words("etcd"));
         let (root, peers) = (self.dir.path(), self.initial_cluster());
         let restore = |n: usize| {
-            let mut command = Command::new("etcdctl");
+            let mut command = Command::new(etcdctl[0]);
+            command.args(&etcdctl[1..]);
             command.env("ETCDCTL_API", "3").args(["snapshot", "restore"]).arg(snapshot);
             command.args(["--name", &format!("etcd{n}"), "--initial-cluster", &peers]);
             command.args(["--initial-advertise-peer-urls", &peer_url(&self.endpoints[n - 1])]);
@@ -369,9 +373,9 @@ impl Cluster {
         };
         let running: Vec<Child> = (1..=self.endpoints.len()).map(restore).collect();
         for mut one in running {
-            assert!(one.wait().expect("it ends").success(), "etcd's restore failed");
+            assert!(one.wait().expect("it ends").success(), "the restore failed");
         }
-        self.start_with_etcd_flags(&["etcd"], "restored");
+        self.start_with_etcd_flags(&etcd, "restored");
     }
 
     /// Returns the directory that holds the members' files.
@@ -411,6 +415,6 @@ pub(crate) fn wait(what: &str, mut done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !done() {
         assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(100));
+        std::thread::sleep(Duration::from_millis(10));
     }
 }

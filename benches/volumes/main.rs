@@ -52,7 +52,8 @@ fn main() {
     let home = &base.join(format!("k3sup-volumes-{}", std::process::id()));
     let backup = r#"{"backup": {"claims": [], "force": false}}"#;
     let restore = &format!(r#"{{"restore": [[{VOLUME}], {{}}]}}"#);
-    println!("| Size | Step | k3sup-rs | restic | Ratio of times |\n|--:|---|--:|--:|--:|");
+    println!("| Size | Step | k3sup-rs | restic | Ratio | With a listing and a tag | Ratio |");
+    println!("|--:|---|--:|--:|--:|--:|--:|");
     for size in SIZES_MIB {
         std::fs::create_dir(home).expect("a directory");
         // A copy of the repository has the same cost of deriving its key.
@@ -70,16 +71,21 @@ fn main() {
             ("restore", "rm -r data", restore, "restore latest --sparse --verify --target ."),
         ] {
             let peer = measure(home, setup, &format!("./restic -r plain {plain}"));
+            // A backup needs these two commands besides, to notice an emptied volume and to count as complete.
+            let checks = "sh -ec './restic -r plain snapshots --no-lock; ./restic -r plain tag --add complete latest'";
+            let checked =
+                peer.0 + if request == backup { measure(home, "true", checks).0 } else { 0.0 };
             let setup = format!("{setup}; echo '[{CONFIG}, {request}]' >request");
             let ours = measure(home, &setup, &format!("'{binary}' host-task volumes <request"));
             shell(home, &format!("grep -q '\"files\": {size}' output"));
             println!(
-                "| {size} MiB | {step} | {:.1} s, {} MiB | {:.1} s, {} MiB | {:.2} |",
+                "| {size} MiB | {step} | {:.1} s, {} MiB | {:.1} s, {} MiB | {:.2} | {checked:.1} s | {:.2} |",
                 ours.0,
                 ours.1,
                 peer.0,
                 peer.1,
-                ours.0 / peer.0
+                ours.0 / peer.0,
+                ours.0 / checked
             );
         }
         std::fs::remove_dir_all(home).expect("removed");

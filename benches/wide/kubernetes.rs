@@ -53,22 +53,37 @@ pub fn charts(table: &mut Table) {
     std::fs::write(chart.join("templates/map.yaml"), template).expect("a file");
     std::fs::write(chart.join("Chart.yaml"), "{apiVersion: v2, name: small, version: 1.0.0}")
         .expect("a file");
-    let add = |name: &str| {
-        let entry = json!({"name": name, "chart": "./chart", "namespace": "default"});
-        lab.replace_in_inventory("charts: [", &format!("charts: [{entry}, "));
+    let entry = |name: &str| {
+        format!("{}, ", json!({"name": name, "chart": "./chart", "namespace": "default"}))
     };
+    let add =
+        |name: &str| lab.replace_in_inventory("charts: [", &format!("charts: [{}", entry(name)));
     // This copies Helm to the server.
     add("first");
     lab.up(&[]);
     for count in FACTORS.map(|factor| factor * 2) {
-        let mut peer = 0.0;
-        for number in 0..count {
-            add(&format!("ours-{count}-{number}"));
-            let arguments = ["install", &format!("peer-{count}-{number}"), "./chart"];
-            peer += Cost::of(tool(&lab, Command::new(&helm)).args(arguments)).seconds;
+        let peer = |verb: &str, more: &[&str]| -> f64 {
+            let run = |number| {
+                let mut command = tool(&lab, Command::new(&helm));
+                Cost::of(command.arg(verb).arg(format!("peer-{count}-{number}")).args(more)).seconds
+            };
+            (0..count).map(run).sum()
+        };
+        let names: Vec<_> = (0..count).map(|number| format!("ours-{count}-{number}")).collect();
+        for name in &names {
+            add(name);
         }
-        table.add("`up` installs charts", count, up(&lab), Some(("Helm", peer)));
+        let dry_runs = peer("install", &["./chart", "--dry-run=server"]);
+        let (installations, ours) = (peer("install", &["./chart"]), up(&lab));
+        table.add("`up` installs charts", count, ours, Some(("Helm", installations)));
+        let with_plan = Some(("Helm, with dry runs", dry_runs + installations));
+        table.add("`up` plans and installs charts", count, ours, with_plan);
         table.add("`up` with unchanged charts", count, up(&lab), None);
+        for name in &names {
+            lab.replace_in_inventory(&entry(name), "");
+        }
+        let removals = Some(("Helm", peer("uninstall", &[])));
+        table.add("`up` uninstalls charts", count, up(&lab), removals);
     }
 }
 
