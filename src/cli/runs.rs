@@ -34,10 +34,10 @@ Examples:
   k3sup-rs runs ls --cluster prod --limit 5
   k3sup-rs runs ls --output json
 
-RESULT is ok, failed (with the exit code), running or died. A run that died was killed: run it again
-to finish the remaining work. Journals are stored in $XDG_STATE_HOME/k3sup-rs/runs. Runs with
---check have no journal. With an inventory, the list includes the changes that other operators made
-to its cluster.")]
+RESULT is ok, failed (with the exit code), postponed, running or died. A run that died was killed:
+run it again to finish the remaining work. Journals are stored in $XDG_STATE_HOME/k3sup-rs/runs.
+Runs with --check have no journal. With an inventory, the list includes the changes that other
+operators made to its cluster.")]
 pub(crate) struct Ls {
     /// Show only runs on this cluster
     #[arg(long, value_name = "NAME")]

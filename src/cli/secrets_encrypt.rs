@@ -45,8 +45,8 @@ Examples:
 
 K3s servers restart one at a time, each only when the cluster is safe without it. Built-in servers
 restart only their Kubernetes programs, and only for `rotate-keys`. If the command is interrupted,
-run it again. `enable` also compacts and defragments the store, so only earlier snapshots still
-contain Secrets in plain text. See docs/operations/secrets.md.")]
+run it again. `enable` also compacts and defragments the store. Earlier snapshots and old logs of
+the store still contain Secrets in plain text. See docs/operations/secrets.md.")]
 #[command(mut_arg("limit", crate::cli::options::hide_refused))]
 pub(crate) struct Change {
     /// Run options

@@ -50,6 +50,15 @@ fn what_needs_a_key_or_a_download_is_listed_as_unchecked() {
 }
 
 #[test]
+fn an_interface_that_only_a_host_knows_is_listed_as_unchecked() {
+    let balancers = "loadbalancers: {hosts: {lb1: {ansible_host: 127.0.0.2}}, vars: {loadbalancer_vip: 127.0.0.3}}\n";
+    let lab = project("", &[]);
+    let inventory = std::fs::read_to_string(lab.inventory_path()).unwrap();
+    std::fs::write(lab.inventory_path(), inventory + balancers).unwrap();
+    assert!(validate(&lab, 0).contains("what needs the facts of a host"));
+}
+
+#[test]
 fn a_wrong_role_is_refused() {
     let lab = project("    cluster_users: [{name: ana, role: viewer}]\n", &[]);
     let output = validate(&lab, ExitCode::BadInput as i32);

@@ -17,7 +17,7 @@ pub(super) struct Compaction {
     /// Discard the history before this revision
     revision: i64,
 
-    /// Wait until the old revisions are removed from disk
+    /// Wait until the old revisions are removed from the store
     #[arg(long)]
     physical: bool,
 }

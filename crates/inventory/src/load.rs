@@ -577,7 +577,10 @@ fn parse_inventory_text(
         Err(errors) => (None, errors),
     };
     if extension.is_some() && !has_yaml_extension {
-        return read_ini();
+        let (ini, errors) = read_ini();
+        if ini.is_some() || !looks_like_yaml(text) {
+            return (ini, errors);
+        }
     }
     let (document, errors) = yaml::parse_partial(name, text);
     if let Some(document) = &document

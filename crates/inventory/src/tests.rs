@@ -556,6 +556,7 @@ fn format_is_detected_from_content() {
     let root = directory.path();
     write(root, "ini.yml", "[web]\nweb1 x=1\n");
     write(root, "json", "{\"web\": {\"hosts\": {\"web1\": {\"x\": 1}}}}");
+    write(root, "yaml.prod", "web:\n  hosts:\n    web1: {x: 1}\n");
     write(root, "returns", "[web]\rweb1 x=1\r");
     write(
         root,
@@ -574,7 +575,7 @@ fn format_is_detected_from_content() {
             ..InventoryRequest::default()
         })
     };
-    for name in ["ini.yml", "json", "returns", "program"] {
+    for name in ["ini.yml", "json", "yaml.prod", "returns", "program"] {
         let inventory = read(&root.join(name).display().to_string());
         let inventory =
             inventory.unwrap_or_else(|findings| panic!("{name}: {}", report(&findings)));

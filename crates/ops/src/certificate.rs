@@ -115,10 +115,12 @@ pub async fn rotate(context: &Context) -> Result<(), Failure> {
             operation.begin("Issue new certificates?").await?;
             let playbook = PlaybookRun::of(spec, "certificate-rotate.yml").on(inventory);
             let outcome = playbook.run(operation.context).await?;
-            if !context.options.check {
-                distribution.certificates_rotated(&outcome).await?;
+            let result = ensure_success(&outcome.summary, context.options.check);
+            if context.options.check {
+                return result;
             }
-            ensure_success(&outcome.summary, context.options.check)
+            // Some servers may have new certificates although the run has failed.
+            result.and(distribution.certificates_rotated(&outcome).await)
         })
         .await
 }

@@ -129,11 +129,10 @@ impl Settings {
         root: &str,
     ) -> Config {
         let Layout { data_dir, bin_dir, binary, .. } = layout;
-        // The reserve is just above the kubelet's default threshold for evicting pods.
-        let (credentials, ctr, reserve_percent) = match distribution {
-            Distribution::K3s => ("agent", [binary, "ctr"], 6),
+        let (credentials, ctr) = match distribution {
+            Distribution::K3s => ("agent", [binary, "ctr"]),
             Distribution::Embedded => {
-                ("kubernetes", ["ctr", "--address=/run/k3sup/containerd/containerd.sock"], 11)
+                ("kubernetes", ["ctr", "--address=/run/k3sup/containerd/containerd.sock"])
             }
         };
         let directory = PathBuf::from(format!("{root}/var/lib/k3sup-volumes"));
@@ -157,7 +156,8 @@ impl Settings {
                 .chain([directory.clone()])
                 .collect(),
             directory,
-            reserve_percent,
+            // Just above the threshold at which both distributions' kubelets evict pods.
+            reserve_percent: 6,
             inventory_files: Vec::new(),
         }
     }

@@ -82,7 +82,7 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Probl
     );
     all.extend(unenforced_policies(facts, objects));
     all.extend(objects.unread.iter().map(|(aspect, reason)| {
-        unknown(*aspect, format!("the check `{}` did not run: {reason}", aspect.name()))
+        unknown(*aspect, format!("the state of `{}` is unknown: {reason}", aspect.name()))
     }));
     all
 }

@@ -26,9 +26,7 @@ pub(crate) trait Credentials {
     }
 
     /// Updates the stored credentials after the nodes received new certificates.
-    async fn certificates_rotated(&self, _outcome: &PlaybookOutcome) -> Result<(), Failure> {
-        Ok(())
-    }
+    async fn certificates_rotated(&self, outcome: &PlaybookOutcome) -> Result<(), Failure>;
 
     /// Replaces the CAs of the running cluster.
     async fn rotate_ca(

@@ -195,11 +195,13 @@ fn question(nodes: &[LeavingNode], cluster: &str) -> String {
         )
     });
     let subject = match nodes {
-        [node] if node.reachable => format!("{} and ALL ITS DATA except volumes", node.describe()),
+        [node] if node.reachable => {
+            format!("{} and ALL ITS DATA except volumes and snapshots", node.describe())
+        }
         [node] => format!("{} (its host cannot be reached)", node.describe()),
         _ => {
             let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
-            format!("{} and ALL THEIR DATA except volumes", names.join(", "))
+            format!("{} and ALL THEIR DATA except volumes and snapshots", names.join(", "))
         }
     };
     format!("Remove {subject} from cluster {cluster}{quorum_note}?")

@@ -369,6 +369,12 @@ impl Library {
                 }
             }
         }
-        built_in.ok_or_else(|| format!("there is no {path}, neither built in nor on disk"))
+        built_in.ok_or_else(|| {
+            if self.conventions.is_self_contained {
+                format!("there is no {path}, neither built in nor on disk")
+            } else {
+                format!("there is no file {name}")
+            }
+        })
     }
 }

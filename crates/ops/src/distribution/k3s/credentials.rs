@@ -32,6 +32,10 @@ impl Credentials for K3s {
             .map(ClientCredentials::Kubeconfig)
     }
 
+    async fn certificates_rotated(&self, outcome: &PlaybookOutcome) -> Result<(), Failure> {
+        self.store_credentials(outcome).await.map(drop)
+    }
+
     async fn rotate_ca(
         &self,
         operation: &Operation<'_>,

@@ -151,8 +151,8 @@ pub(super) fn plan(
         let changes =
             if plan.reasons.is_empty() { "none".to_owned() } else { plan.reasons.join("; ") };
         plan.warn(format!(
-            "`sysctl` and `kernel_modules` used to serve only user data, and now apply to this host \
-             at once and at each boot. Differences to correct: {changes}"
+            "`sysctl` and `kernel_modules` apply to this running host for the first time, at once and \
+             at each boot. Differences to correct: {changes}"
         ));
     }
     Ok(plan)
