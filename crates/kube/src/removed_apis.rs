@@ -1,16 +1,13 @@
 //! Finds the APIs that clients, objects and charts still use and that a newer Kubernetes no longer serves.
 
 use std::collections::BTreeSet;
-use std::io::Read as _;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use k3sup_rs_protocol::ApiError;
 use serde_json::Value as Json;
 
 use crate::discovery::{Discovery, ObjectName, version_path};
 use crate::json::{items, text};
-use crate::manifests::parse_as_kubectl;
+use crate::manifests::{Record, parse_as_kubectl};
 use crate::{Client, escape};
 
 /// The minor version that removes a beta API, that API, its successor and its kinds. They are from the files
@@ -46,9 +43,6 @@ const REMOVALS: &[(u64, &str, &str, &[&str])] = &[
 const FLOW_CONTROL: &[&str] = &["FlowSchema", "PriorityLevelConfiguration"];
 const DEVICES: &[&str] =
     &["DeviceClass", "ResourceClaim", "ResourceClaimTemplate", "ResourceSlice"];
-
-/// Helm's record is at most 1 MiB before it is unpacked.
-const RELEASE_BYTES_MAX: u64 = 256 << 20;
 
 /// The gauge that an API server sets for each deprecated API that was requested since it started.
 const METRIC: &str = "apiserver_requested_deprecated_apis{";
@@ -112,23 +106,15 @@ async fn release_objects(client: &Client) -> Result<Vec<(String, ObjectName)>, A
             text(&secret, "/metadata/namespace"),
             text(&secret, "/metadata/labels/name")
         );
-        let release = decode_release(text(&secret, "/data/release")).ok_or_else(|| {
-            ApiError::other(format!("the record of the Helm release {name} is damaged"))
-        })?;
+        let record = Record::decode(&secret)?;
         // Only the names matter, so one document that cannot be parsed hides no other.
-        let documents = text(&release, "/manifest").split("\n---");
+        let documents = record.manifest.split("\n---");
         let manifests =
             documents.filter_map(|it| parse_as_kubectl(&name, it, true).ok()).flat_map(|it| it.0);
         let parsed = manifests.filter_map(|it| serde_json::from_str(&it.object.0).ok());
         objects.extend(parsed.map(|object| (name.clone(), ObjectName::of(&object))));
     }
     Ok(objects)
-}
-
-fn decode_release(data: &str) -> Option<Json> {
-    let compressed = STANDARD.decode(STANDARD.decode(data).ok()?).ok()?;
-    let reader = flate2::read::GzDecoder::new(compressed.as_slice()).take(RELEASE_BYTES_MAX);
-    serde_json::from_reader(std::io::BufReader::new(reader)).ok()
 }
 
 fn removed(metrics: &str, minor: u64) -> BTreeSet<String> {

@@ -56,6 +56,7 @@ pub use self::parsing::{check_unique, parse, parse_as_kubectl, set_default_names
 pub(crate) use self::planning::plan;
 pub use self::pruning::PROTECTED_KINDS;
 pub use self::references::pod_spec;
+pub(crate) use self::releases::Record;
 pub use self::releases::{encode_chart_file, release_digest};
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};

@@ -4,20 +4,21 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::path::Path;
 
+use k3sup_rs_core::digest::Sha256;
 use serde_json::{Map, Value as Json, json};
 use sha1::Digest as _;
 
 /// The checksums of the bytes that have been read.
 pub(super) struct Checksums {
     pub(super) bytes: u64,
-    sha256: sha2::Sha256,
+    sha256: Sha256,
     /// Those that Ansible reports. They take several times as long.
     shown: Option<(sha1::Sha1, md5::Md5)>,
 }
 
 impl Checksums {
     pub(super) fn new(are_shown: bool) -> Self {
-        Self { bytes: 0, sha256: sha2::Sha256::new(), shown: are_shown.then(Default::default) }
+        Self { bytes: 0, sha256: Sha256::default(), shown: are_shown.then(Default::default) }
     }
 
     pub(super) fn of_file(path: &Path, are_shown: bool) -> io::Result<Self> {

@@ -50,6 +50,11 @@ pub(super) fn is_installed(set: &HelmReleaseSet) -> bool {
     program(set).is_file()
 }
 
+pub(super) fn require(set: &HelmReleaseSet) -> Result<(), ApiError> {
+    let message = "the server has no Helm: set `helm_binary`, and run `k3sup-rs up` on all servers";
+    is_installed(set).then_some(()).ok_or_else(|| ApiError::other(message))
+}
+
 /// Records that this process belongs to the latest run.
 pub(super) fn register_run(set: &HelmReleaseSet) -> Result<(), ApiError> {
     if !is_installed(set) {
@@ -77,11 +82,7 @@ impl<'a> Releases<'a> {
     /// Waits until no Helm of an earlier run is left. Each inherits the lock.
     pub(super) async fn lock_helm(&self, timeout: Duration) -> Result<Helm<'a>, ApiError> {
         let set = self.set;
-        if !is_installed(set) {
-            return Err(ApiError::other(
-                "the server has no Helm: set `helm_binary`, and run `k3sup-rs up` on all servers",
-            ));
-        }
+        require(set)?;
         let (program, started_at) = (program(set), Instant::now());
         let dir = fs::parent(&program);
         let lock = File::open(dir).map_err(|error| io_error(dir, &error))?;
@@ -122,38 +123,6 @@ impl Helm<'_> {
             has_server_side_apply: Arc::clone(&self.has_server_side_apply),
             lock: Arc::clone(&self.lock),
         })
-    }
-
-    /// Returns the objects of a revision, without hooks.
-    pub(super) async fn objects(
-        &self,
-        name: &ObjectName,
-        revision: u64,
-    ) -> Result<Vec<Json>, ApiError> {
-        parse(name, &self.get(&["get", "manifest"], name, revision).await?)
-    }
-
-    /// Returns the `metadata` or the `values` of a revision.
-    pub(super) async fn recorded(
-        &self,
-        part: &str,
-        name: &ObjectName,
-        revision: u64,
-    ) -> Result<Json, ApiError> {
-        let output = self.get(&["get", part, "--output=json"], name, revision).await?;
-        serde_json::from_str(&output)
-            .map_err(|_| ApiError::other(format!("`helm get {part}` printed no JSON")))
-    }
-
-    async fn get(
-        &self,
-        arguments: &[&str],
-        name: &ObjectName,
-        revision: u64,
-    ) -> Result<String, ApiError> {
-        let mut command = self.command(&name.namespace, arguments);
-        command.arg(format!("--revision={revision}")).args(["--", &name.name]);
-        Ok(self.run(command, None).await?.stdout)
     }
 
     pub(super) async fn has_server_side_apply(&self) -> Result<bool, ApiError> {

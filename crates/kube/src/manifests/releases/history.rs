@@ -67,8 +67,7 @@ impl History {
         name: &ObjectName,
     ) -> Result<(), ApiError> {
         let Some((revision, _)) = self.0.pop_last() else { return Ok(()) };
-        let record = format!("sh.helm.release.v1.{}.v{revision}", escape(&name.name));
-        client.delete(&format!("{}/{record}", secrets_path(name))).await
+        client.delete(&record_path(name, revision)).await
     }
 
     pub(super) fn last_revision(&self) -> u64 {
@@ -136,6 +135,10 @@ impl History {
         let (digest, revision) = (digest(release), self.last_revision().saturating_add(1));
         format!("{DIGEST}={digest},{REVISION}={revision},{SECRET}={}", release.is_secret)
     }
+}
+
+pub(super) fn record_path(name: &ObjectName, revision: u64) -> String {
+    format!("{}/sh.helm.release.v1.{}.v{revision}", secrets_path(name), escape(&name.name))
 }
 
 fn secrets_path(name: &ObjectName) -> String {

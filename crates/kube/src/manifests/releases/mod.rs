@@ -9,6 +9,7 @@ pub(super) mod history;
 mod masking;
 mod planning;
 mod readiness;
+mod record;
 mod removal;
 mod revision;
 
@@ -25,6 +26,7 @@ use tokio::sync::OnceCell;
 pub use self::history::digest as release_digest;
 use self::history::{History, State, digest};
 pub(super) use self::planning::creation;
+pub(crate) use self::record::Record;
 use self::revision::NextRevision;
 use super::dependents::HELM_RELEASE;
 use super::ledger::{Entry, Ledger};
@@ -45,9 +47,6 @@ const HELM_NAMESPACE: &str = "meta.helm.sh/release-namespace";
 pub fn encode_chart_file(content: &[u8]) -> ApiBody {
     ApiBody(STANDARD.encode(content))
 }
-
-/// Helm can take hundreds of MiB for a large chart, beside the control plane of a small server.
-const READERS_AT_ONCE: usize = 2;
 
 /// The inventory's releases, and those that earlier runs have recorded.
 pub(super) struct Releases<'a> {

@@ -14,7 +14,7 @@ use super::helm::{self, Helm};
 use super::history::{History, State};
 use super::removal::counterpart;
 use super::revision::NextRevision;
-use super::{LEDGER, READERS_AT_ONCE, Releases, check_state, name_of};
+use super::{LEDGER, Releases, check_state, name_of};
 use crate::discovery::{Discovery, ObjectName};
 use crate::manifests::display::{live_digest, sides};
 use crate::manifests::listing::{Found, find_all};
@@ -22,6 +22,9 @@ use crate::manifests::planning::without_diff;
 use crate::manifests::pruning::StaleObject;
 use crate::manifests::services::needs_node_port;
 use crate::manifests::{addons, items};
+
+/// Helm can take hundreds of MiB for a large chart, beside the control plane of a small server.
+const DRY_RUNS_AT_ONCE: usize = 2;
 
 impl Releases<'_> {
     /// Returns the releases that differ from the inventory, and their objects. `follows_changes`
@@ -42,7 +45,7 @@ impl Releases<'_> {
             let follows_changes = follows_changes || first_due != Some(index);
             self.plan_release(helm.as_ref(), release, staying, follows_changes).boxed()
         });
-        let parts = stream::iter(parts.collect::<Vec<_>>()).buffered(READERS_AT_ONCE);
+        let parts = stream::iter(parts.collect::<Vec<_>>()).buffered(DRY_RUNS_AT_ONCE);
         for part in parts.try_collect::<Vec<_>>().await? {
             report.changes.extend(part.changes);
             report.warnings.extend(part.warnings);

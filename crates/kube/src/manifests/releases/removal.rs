@@ -7,22 +7,21 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use k3sup_rs_protocol::ApiError;
 use serde::Deserialize as _;
 use serde_json::Value as Json;
-use tokio::sync::OnceCell;
 
-use super::helm::{Helm, check_run};
-use super::{OUR_MANAGERS, READERS_AT_ONCE, Releases, annotation, name_of, release_of};
+use super::helm::{self, check_run};
+use super::{OUR_MANAGERS, Record, Releases, annotation, name_of, release_of};
 use crate::client::POLL_INTERVAL;
 use crate::discovery::{Discovery, ObjectName};
 use crate::manifests::dependents::{self, HELM_POLICY, PartialObject};
 use crate::manifests::ledger::Entry;
-use crate::manifests::listing::find_all;
+use crate::manifests::listing::{LISTS_AT_ONCE, find_all};
 use crate::manifests::pruning::{Fate, StaleObject, fate_of_owner, reason_to_keep};
 use crate::manifests::references::Users;
 use crate::manifests::services::{Staying, find_taken_port};
 use crate::manifests::successors::{check_selector, selects};
 use crate::manifests::{text, uid};
 
-impl<'a> Releases<'a> {
+impl Releases<'_> {
     /// Decides about each release that has left the inventory. `staying` has the UIDs of the
     /// manifests' objects.
     pub(super) async fn stale(
@@ -32,10 +31,9 @@ impl<'a> Releases<'a> {
         let has_left =
             |entry: &&Entry| self.set.releases.iter().all(|release| name_of(release) != entry.name);
         let entries: Vec<_> = self.ledger.entries.iter().rev().filter(has_left).collect();
-        let helm = OnceCell::new();
         let reads: Vec<_> =
-            entries.into_iter().map(|entry| self.read_stale(entry, &helm).boxed()).collect();
-        let mut stale: Vec<_> = stream::iter(reads).buffered(READERS_AT_ONCE).try_collect().await?;
+            entries.into_iter().map(|entry| self.read_stale(entry).boxed()).collect();
+        let mut stale: Vec<_> = stream::iter(reads).buffered(LISTS_AT_ONCE).try_collect().await?;
         let owners: Vec<_> = stale.iter().flat_map(StaleObject::objects).collect();
         let owned = dependents::list_owned(self.client, &owners).await;
         for release in stale.iter_mut().filter(|release| release.is_deleted()) {
@@ -49,11 +47,7 @@ impl<'a> Releases<'a> {
     }
 
     /// Returns a release that has left the inventory, with the fate that its records suggest.
-    async fn read_stale(
-        &self,
-        entry: &Entry,
-        helm: &OnceCell<Helm<'a>>,
-    ) -> Result<StaleObject, ApiError> {
+    async fn read_stale(&self, entry: &Entry) -> Result<StaleObject, ApiError> {
         let (name, mut live) = (entry.name.clone(), Vec::new());
         let history = self.history(&name).await?;
         let fate = if !history.exists() {
@@ -64,8 +58,9 @@ impl<'a> Releases<'a> {
             Fate::Keep(reason)
         } else if history.is_ours() {
             let read = async {
-                let helm = helm.get_or_try_init(|| self.lock_helm(Duration::ZERO)).await?;
-                let mut objects = helm.objects(&name, history.last_revision()).await?;
+                helm::require(self.set)?;
+                let record = Record::read(self.client, &name, history.last_revision()).await?;
+                let mut objects = helm::parse(&name, &record.manifest)?;
                 // `helm uninstall` reads the policy in the chart's output, and not in the cluster.
                 objects.retain(|object| annotation(object, HELM_POLICY) != "keep");
                 live = self.live(objects).await?;

@@ -9,7 +9,7 @@ use serde_json::Value as Json;
 
 use super::helm::{Helm, Output, parse};
 use super::history::{History, State};
-use super::{HELM_NAMESPACE, has_namespace, name_of, release_of};
+use super::{HELM_NAMESPACE, Record, has_namespace, name_of, release_of};
 use crate::Client;
 use crate::client::optional_detail;
 use crate::discovery::{Discovery, ObjectName};
@@ -28,8 +28,8 @@ pub(super) struct NextRevision<'a> {
     release: HelmRelease,
     arguments: Vec<&'static str>,
     labels: String,
-    /// The metadata of the revision that is upgraded.
-    base: Option<Json>,
+    /// The revision that is upgraded.
+    base: Option<Record>,
     /// The objects of that revision.
     pub(super) old_objects: Vec<Json>,
     /// The hooks that Helm deletes and creates again, once the chart has been rendered.
@@ -65,7 +65,7 @@ impl<'a> NextRevision<'a> {
         // Helm 4 keeps the method of the installation. With server-side apply, a field that was edited
         // or scaled would fail the upgrade; without it, Helm refuses this option.
         let is_server_side = match &next.base {
-            Some(base) => text(base, "/applyMethod") == "ssa",
+            Some(base) => base.apply_method == "ssa",
             None => helm.has_server_side_apply().await?,
         };
         next.arguments.extend(is_server_side.then_some("--force-conflicts"));
@@ -76,20 +76,21 @@ impl<'a> NextRevision<'a> {
         let (helm, name) = (self.helm, name_of(&self.release));
         // Without this option, Helm keeps the previous values if the new ones are empty.
         self.arguments = vec!["upgrade", "--reset-values"];
-        self.old_objects = helm.objects(&name, revision).await?;
-        let base = self.base.insert(helm.recorded("metadata", &name, revision).await?);
+        let base = self.base.insert(Record::read(self.client, &name, revision).await?);
+        self.old_objects = parse(&name, &base.manifest)?;
         let release = &mut self.release;
         let keeps_version = release.version.is_none()
             && release.files.is_empty()
-            && release.chart.rsplit('/').next() == Some(text(base, "/chart"))
+            && release.chart.rsplit('/').next() == Some(&base.chart.metadata.name)
             && self.history.deployed_revision().is_some();
         if keeps_version {
-            release.version = Some(text(base, "/version").to_owned());
+            release.version = Some(base.chart.metadata.version.clone());
         }
         if !self.history.is_ours() {
-            let old = helm.recorded("values", &name, revision).await?;
-            let dropped =
-                dropped_keys(&old, &serde_json::from_str(&release.values.0).unwrap_or_default());
+            let dropped = dropped_keys(
+                &base.config,
+                &serde_json::from_str(&release.values.0).unwrap_or_default(),
+            );
             let (is_lost, dropped) = (!dropped.is_empty(), dropped.join(", "));
             if is_lost && self.history.state(release) == State::Foreign {
                 return Err(ApiError::other(format!(
@@ -129,7 +130,7 @@ impl<'a> NextRevision<'a> {
         let result = output.lines().rev().find_map(|line| serde_json::from_str::<Json>(line).ok());
         let result = result.ok_or_else(|| ApiError::other("Helm's dry run printed no release"))?;
         let new = text(&result, "/chart/metadata/version");
-        if let Some(old) = self.base.as_ref().map(|base| text(base, "/version"))
+        if let Some(old) = self.base.as_ref().map(|base| &base.chart.metadata.version)
             && old != new
             && self
                 .release

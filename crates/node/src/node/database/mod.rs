@@ -20,11 +20,11 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 
 pub use bump::bump_revision;
+use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_store::store::bolt::BoltError;
 pub use k3sup_rs_store::store::bolt::is_bolt_file;
 use k3sup_rs_store::store::state::ImportError;
 pub(crate) use read::load;
-use sha2::{Digest as _, Sha256};
 pub use status::{DatabaseStatus, status};
 pub(crate) use summary::summarize;
 pub(crate) use write::write;
@@ -116,7 +116,7 @@ pub fn find_extent(file: &File, check: HashCheck) -> Result<DatabaseExtent, Data
 
 /// Returns the SHA-256 of the first `bytes` of a file.
 pub(crate) fn hash(file: &File, bytes: u64) -> io::Result<[u8; 32]> {
-    let mut hasher = Sha256::new();
+    let mut hasher = Sha256::default();
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut offset = 0;
     while offset < bytes {
@@ -131,5 +131,5 @@ pub(crate) fn hash(file: &File, bytes: u64) -> io::Result<[u8; 32]> {
         hasher.update(chunk.get(..read).unwrap_or_default());
         offset += read as u64;
     }
-    Ok(hasher.finalize().into())
+    Ok(hasher.finalize())
 }

@@ -7,13 +7,13 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_store::store::auth::{Access, AuthChange, Permission};
 use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::{
     AlarmKind, Command, DeleteRange, KeyRange, MemberRecord, Put, RangeQuery, Txn, TxnOp,
 };
 use proptest::prelude::*;
-use sha2::{Digest as _, Sha256};
 
 use super::*;
 

@@ -12,12 +12,12 @@ use std::str::FromStr as _;
 
 use age::secrecy::SecretString;
 use age::{Decryptor, Encryptor, scrypt, x25519};
+use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::fs::{create_private_file, parent, sync_dir};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_protocol::layout::Distribution;
 use k3sup_rs_protocol::snapshots::SnapshotView;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use crate::node::wire::WireSecret;
 
@@ -275,7 +275,7 @@ fn copy(
     let content_error = |error: io::Error| BundleError::Content(error.to_string());
     let expected = manifest.snapshot.bytes;
     let mut content = content.take(expected.saturating_add(1));
-    let mut hash = Sha256::new();
+    let mut hash = Sha256::default();
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut written = 0;
     loop {

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_protocol::snapshots::SnapshotFormat;
 use k3sup_rs_store::raft::api::RaftStatus;
 use k3sup_rs_store::raft::snapfile;
 use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::{Command, Put};
-use sha2::{Digest as _, Sha256};
 
 use super::inspect::{inspect, read_metadata};
 use super::manager::{SnapshotManager, SnapshotOptions};

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::ExitCode;
 use k3sup_rs_store::rpc::disk::Disk;
-use sha2::{Digest as _, Sha256};
 
 use super::*;
 use crate::node::{fence, reset};
