@@ -14,7 +14,10 @@ const ROOK: &str = "ceph.rook.io/v1";
 #[test]
 #[ignore = "needs the definitions of Longhorn and Rook: see docs/internals/testing.md"]
 fn manual_the_definitions_of_longhorn_and_rook_have_the_fields_that_are_read() {
-    let dir = prerequisites::variable("K3SUP_TEST_CRDS", "a directory with their definitions");
+    let dir = prerequisites::variable(
+        "K3SUP_TEST_CRDS",
+        "a directory with Longhorn's and Rook's CRDs as plain YAML",
+    );
     let lab = Lab::new(1, 0);
     lab.add_vars(&kubernetes::variables(VERSION));
     lab.up(&[]);

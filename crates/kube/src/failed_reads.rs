@@ -436,7 +436,9 @@ async fn the_plan_to_prune_more_objects_lists_the_pods_no_more_often() {
             .with("/apis", &json!({ "groups": [] }));
         let plan = Instruction::Query(ApiQuery::ManifestSet(ManifestSet::new(Vec::new())));
         let (answer, reads) = run(&plan, &objects, None).await;
-        assert_eq!(answer.matches("would be deleted").count(), count, "{answer}");
+        let messages = if count == 10 { count } else { 1 };
+        assert_eq!(answer.matches("would be deleted").count(), messages, "{answer}");
+        assert_eq!(answer.matches("kind: Delete").count(), count, "{answer}");
         counts.push(reads.iter().filter(|read| read.contains("pods")).count());
     }
     assert!(counts[0] > 0 && counts[0] == counts[1], "{counts:?}");

@@ -54,7 +54,7 @@ checks! {
     Servers "servers" "an even number of servers survives no more failures than one fewer";
     Settings "settings" "servers with different settings cannot form a cluster: the second one is rejected \
          when it joins";
-    Node "node" "a node that is not ready does nothing for the cluster";
+    Node "node" "a node must run, and start again, with the settings of the inventory";
     Quorum "quorum" "without a majority of the voters nothing can be written";
     Members "members" "each offline member reduces the number of failures that the cluster survives";
     Learners "learners" "a learner does not vote, and while there is one no other server can join";

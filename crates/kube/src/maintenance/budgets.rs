@@ -46,6 +46,18 @@ impl Surroundings {
         }
     }
 
+    fn starved_budget(&self, pods: &[Pod]) -> Option<String> {
+        self.budgets.iter().find_map(|budget| {
+            let pod =
+                pods.iter().find(|pod| budget.covers(pod) && !self.may_be_lifted(budget, pod))?;
+            let blocking =
+                blocking_budgets(std::slice::from_ref(budget), std::slice::from_ref(pod)).pop()?;
+            let mut covered = self.neighbours.iter().filter(|pod| budget.covers(pod));
+            let waiting = covered.find(|pod| pod.scheduling_problem().is_some())?;
+            Some(format!("{blocking}, and {} finds no node", waiting.metadata.qualified_name()))
+        })
+    }
+
     /// Returns whether an operator may lift `budget` once the node of `pod` is cordoned. `CloudNativePG` and
     /// Longhorn do, and own their pods. Zalando's operator moves the label of the primary, which its
     /// budget selects, to another pod of a `StatefulSet`.
@@ -59,6 +71,18 @@ impl Surroundings {
             || !["apps/v1", "v1"].contains(&owner.api_version.as_str())
             || self.neighbours.iter().filter(is_sibling).any(|it| !budget.covers(it))
     }
+}
+
+/// Describes a budget that holds back one of `pods` because another of its pods finds no node.
+pub(super) async fn find_starved(
+    client: &Client,
+    pods: &[Pod],
+) -> Result<Option<String>, ApiError> {
+    let mut budgets = ClusterObjects::new(client).budgets().await?.to_vec();
+    budgets.retain(|budget| !blocking_budgets(std::slice::from_ref(budget), pods).is_empty());
+    let namespaces = budgets.iter().map(|budget| budget.metadata.namespace.as_str()).collect();
+    let neighbours = pods_in(client, namespaces).await?;
+    Ok(Surroundings { neighbours, budgets, ..Surroundings::default() }.starved_budget(pods))
 }
 
 /// Describes the budgets because of which the API server refuses to evict any of `pods`.
@@ -97,4 +121,30 @@ fn describe_overlap(budgets: &[&DisruptionBudget]) -> String {
         "the PodDisruptionBudgets {} cover the same pod, which Kubernetes then refuses to evict",
         names.join(" and ")
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::objects::samples::{parse, pod};
+
+    #[test]
+    fn a_budget_is_starved_only_while_one_of_its_pods_finds_no_node() {
+        let running = [pod("web-1", "a", None)];
+        let budget: DisruptionBudget = parse(json!({
+            "metadata": { "name": "web", "namespace": running[0].metadata.namespace },
+            "spec": { "selector": {} },
+            "status": { "currentHealthy": 1, "desiredHealthy": 1, "expectedPods": 2 },
+        }));
+        for (reason, is_starved) in [("Unschedulable", true), ("", false)] {
+            let mut other = pod("web-2", "", None);
+            other.status =
+                parse(json!({ "conditions": [{ "type": "PodScheduled", "reason": reason }] }));
+            let (neighbours, budgets) = (vec![running[0].clone(), other], vec![budget.clone()]);
+            let all = Surroundings { neighbours, budgets, ..Surroundings::default() };
+            assert_eq!(all.starved_budget(&running).is_some(), is_starved);
+        }
+    }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use k3sup_rs_protocol::{ApiError, ApiVerb, DrainOptions};
 use serde_json::{Value as Json, json};
 
-use super::budgets::blocking_budgets;
+use super::budgets::{blocking_budgets, find_starved};
 use super::planning::{pods_in, pods_on};
 use super::recovery::{self, Workload};
 use crate::client::{
@@ -83,6 +83,7 @@ pub(super) async fn evict_all(
         wait_for_controllers(client, node).await?;
     }
     let timeout = Duration::from_millis(options.timeout_ms);
+    await_room_for_budgets(client, node, options, targets.as_ref()).await?;
     let (started_at, mut had_room_at) = (Instant::now(), Instant::now());
     let mut pods = Watch::start(client, PODS).await;
     loop {
@@ -102,6 +103,32 @@ pub(super) async fn evict_all(
         }
         pods.changed().await;
     }
+}
+
+/// Keeps all pods while a budget lacks one that finds no node. The drain would fail, and have stopped the others in vain.
+async fn await_room_for_budgets(
+    client: &Client,
+    node: &str,
+    options: &DrainOptions,
+    targets: Option<&BTreeSet<String>>,
+) -> Result<(), ApiError> {
+    let deadline = Instant::now() + SCHEDULING_TIME.min(Duration::from_millis(options.timeout_ms));
+    let find = || async {
+        let mut pods = pods_on(client, node, &options.selector).await?;
+        pods.retain(|pod| {
+            targets.map_or(!pod.belongs_to_node(), |uids| uids.contains(&pod.metadata.uid))
+        });
+        find_starved(client, &pods).await
+    };
+    while let Some(problem) = retry(find).await? {
+        if Instant::now() >= deadline {
+            return Err(ApiError::other(format!(
+                "{problem}; make room for that pod or relax the budget, or skip the drain with `-e drain=false`"
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Waits until the `workloads` of a node that leaves are ready on other nodes. They may lack the pods for

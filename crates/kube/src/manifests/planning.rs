@@ -14,7 +14,7 @@ use super::display::{comparable, live_digest, sides};
 use super::ledger::{self, Ledger};
 use super::listing::{CONCURRENCY, Found, find_all};
 use super::prediction::{DryRun, Preparation, dry_run, dry_run_replacement, predict};
-use super::pruning::{StaleObject, stale_objects};
+use super::pruning::{StaleObject, describe, stale_objects};
 use super::rejections::{Rejection, predecessor_remedy};
 use super::releases::Releases;
 use super::resolving::resolve;
@@ -132,7 +132,7 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
     report.live_digests = live_digests(&comparisons, &stale);
     report.live_digests.extend(releases.live_digests);
     report.changes.extend(stale.iter().filter_map(StaleObject::change));
-    report.warnings.extend(stale.iter().filter_map(|object| object.message("would be deleted")));
+    report.warnings.extend(describe(stale.iter(), false));
     let is_complete = !stale.iter().any(StaleObject::is_postponed);
     if !ledger.entries.is_empty()
         && ledger.empty_sources != ledger.next_empty_sources(&set.empty_sources, is_complete)

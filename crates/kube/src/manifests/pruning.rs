@@ -1,7 +1,7 @@
 //! Decides what happens to the objects that have left the inventory.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::OnceLock;
 
 use futures::{StreamExt as _, stream};
 use k3sup_rs_protocol::{ApiError, EmptySource, ObjectChange, ObjectChangeKind};
@@ -58,6 +58,9 @@ const FIELD_CONTROLLERS: [&str; 2] =
 
 /// The kinds that controllers derive from their owner, with copies of its annotations or labels.
 const DERIVED_KINDS: [&str; 3] = ["ControllerRevision", "EndpointSlice", "ReplicaSet"];
+
+/// The number of deletions that get a message each.
+const SINGLE_MESSAGES_MAX: usize = 10;
 
 /// The fate of an object that has left the inventory.
 #[derive(Debug, PartialEq, Eq)]
@@ -121,6 +124,29 @@ impl StaleObject {
         let before = self.is_deleted().then(|| format!("{}\n", self.name));
         Some(ObjectChange { object: self.name.to_string(), kind, before, after: None })
     }
+}
+
+/// Tells the user the fates of `objects`. Many plain deletions share a message, so that they hide no other.
+pub(super) fn describe<'a>(
+    objects: impl Iterator<Item = &'a StaleObject>,
+    is_done: bool,
+) -> Vec<String> {
+    let (one, many) = if is_done { ("was", "were") } else { ("would be", "would be") };
+    let (mut plain, mut others): (Vec<_>, Vec<_>) =
+        objects.partition(|object| object.fate == Fate::Delete(Vec::new()));
+    if plain.len() <= SINGLE_MESSAGES_MAX {
+        others.splice(..0, plain.drain(..));
+    }
+    let names: Vec<_> = plain.iter().map(|object| object.name.to_string()).collect();
+    let summary = (!names.is_empty()).then(|| {
+        format!(
+            "{} objects have left the inventory, and {many} deleted: {}",
+            names.len(),
+            names.join(", ")
+        )
+    });
+    let deleted = format!("{one} deleted");
+    summary.into_iter().chain(others.iter().filter_map(|object| object.message(&deleted))).collect()
 }
 
 /// Decides about each entry that is not `desired`. `staying` has the UIDs of the desired objects.
@@ -215,33 +241,32 @@ pub(super) async fn delete(
     let groups = stale.chunk_by(|one, next| {
         one.name.kind == next.name.kind || may_go_together(&one.name, &next.name)
     });
+    // After a failure, the requests that were sent must still end, so that they are reported.
+    let (failure, mut done) = (&OnceLock::new(), Vec::new());
     for objects in groups.rev() {
-        // After a failure, those that were sent must still end, so that they are reported.
-        let has_failed = &AtomicBool::new(false);
         let delete = |object| async move {
-            if has_failed.load(Ordering::Relaxed) {
-                return Ok(None);
+            if failure.get().is_some() {
+                return None;
             }
-            delete_one(client, object)
-                .await
-                .inspect_err(|_| has_failed.store(true, Ordering::Relaxed))
+            let result = delete_one(client, object).await;
+            result.map(|()| object).map_err(|error| failure.set(error)).ok()
         };
         let deletions: Vec<_> = objects.iter().rev().map(delete).collect();
-        let results: Vec<_> =
-            stream::iter(deletions).buffered(listing::CONCURRENCY).collect().await;
-        messages.extend(results.iter().flatten().flatten().cloned());
-        results.into_iter().try_for_each(|result| result.map(drop))?;
+        done.extend(
+            stream::iter(deletions).buffered(listing::CONCURRENCY).collect::<Vec<_>>().await,
+        );
     }
-    Ok(())
+    messages.extend(describe(done.into_iter().flatten(), true));
+    failure.get().cloned().map_or(Ok(()), Err)
 }
 
-async fn delete_one(client: &Client, object: &StaleObject) -> Result<Option<String>, ApiError> {
-    if object.is_deleted() {
-        // A Job would orphan its pods by default.
-        let path = format!("{}?propagationPolicy=Background", object.path);
-        retry(|| client.delete(&path)).await?;
+async fn delete_one(client: &Client, object: &StaleObject) -> Result<(), ApiError> {
+    if !object.is_deleted() {
+        return Ok(());
     }
-    Ok(object.message("was deleted"))
+    // A Job would orphan its pods by default.
+    let path = format!("{}?propagationPolicy=Background", object.path);
+    retry(|| client.delete(&path)).await
 }
 
 /// Leaves the deletions among `stale` to a later run.

@@ -35,6 +35,8 @@ pub(super) enum Rejection {
     FixedSize(String),
     /// The edit concerns a field that only a new object can choose.
     Immutable,
+    /// The same for a claim that has never had a volume, and so has no data.
+    UnboundClaim,
     /// The edit conflicts with a field that somebody else has set, and that applying therefore keeps.
     ForeignField,
 }
@@ -69,8 +71,10 @@ impl Rejection {
         if !error.is("Invalid") || validate_alone(client, path, object).await != Ok(None) {
             return None;
         }
-        let is_editable = dry_run_replacement(client, path, object).await.is_ok();
-        Some(if is_editable { Self::ForeignField } else { Self::Immutable })
+        if dry_run_replacement(client, path, object).await.is_ok() {
+            return Some(Self::ForeignField);
+        }
+        Some(if is_unbound_claim(live) { Self::UnboundClaim } else { Self::Immutable })
     }
 
     pub(super) fn remedy(&self, desired: &Desired<'_>) -> Remedy {
@@ -92,6 +96,9 @@ impl Rejection {
                     ))
                     .because("that field was set outside the manifest")
                     .then(Remedy::up())
+            }
+            Self::UnboundClaim => {
+                delete("").because("it has no volume, and so no data").then(Remedy::up())
             }
             Self::Immutable if !is_replaceable => {
                 Remedy::manual("undo the edit of that field in the manifest")
@@ -115,6 +122,13 @@ impl Rejection {
             }
         }
     }
+}
+
+/// Returns whether `live` is a claim that has yet to get a volume.
+pub(super) fn is_unbound_claim(live: &Json) -> bool {
+    text(live, "/kind") == "PersistentVolumeClaim"
+        && text(live, "/status/phase") == "Pending"
+        && text(live, "/spec/volumeName").is_empty()
 }
 
 /// Returns the advice for an Ingress that a webhook or a policy has rejected while a `stale` one still has its host.

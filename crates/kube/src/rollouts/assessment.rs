@@ -168,10 +168,18 @@ impl<'a> Situation<'a> {
         rollouts
     }
 
-    /// Returns the most significant reason that one of `pods` is not ready.
+    /// Returns the most significant reason that one of `pods` is not ready. That of an earlier revision may have been corrected.
     fn problem(&self, pods: &[&Pod]) -> Option<Problem> {
+        let newest = pods.iter().max_by_key(|pod| &pod.metadata.creation_timestamp)?;
+        let is_current = |pod: &Pod| {
+            let has_same =
+                |label| pod.metadata.labels.get(label) == newest.metadata.labels.get(label);
+            ["pod-template-hash", "controller-revision-hash"].into_iter().all(has_same)
+        };
         let unready = pods.iter().filter(|pod| !pod.is_ready());
-        unready.map(|pod| problems::explain(pod, self.nodes, self.events)).max()
+        let explain =
+            |pod: &&Pod| (is_current(pod), problems::explain(pod, self.nodes, self.events));
+        unready.map(explain).max().map(|(_, problem)| problem)
     }
 
     /// Returns the message of a recent failure of a liveness probe. The pod stays ready until it is killed.

@@ -59,8 +59,8 @@ pub(super) fn problem(claims: &[&Claim], controller: &Controller, pods: &[&Pod])
         name => format!("StorageClass `{name}`"),
     };
     Some(format!(
-        "; the claim {} can get no volume, because the cluster has no {missing}: install a provisioner, or \
-         create a PersistentVolume",
+        "; the claim {} can get no volume, because the cluster has no {missing}: give it a class that \
+         `kubectl get storageclasses` lists, install a provisioner, or create a PersistentVolume",
         claim.metadata.qualified_name()
     ))
 }

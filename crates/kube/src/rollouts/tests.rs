@@ -113,6 +113,16 @@ fn an_invalid_image_fails_at_once_unless_it_has_been_corrected() {
 }
 
 #[test]
+fn the_cause_is_that_of_the_new_revision() {
+    let mut pods = pods(&[("old", "InvalidImageName"), ("new", CRASHING)]);
+    pods[1].metadata.creation_timestamp = Some("2021-01-01T00:00:00Z".to_owned());
+    let (nodes, controllers) = ([node("a").state()], &[("StatefulSet", set(json!({}), &pods))]);
+    let situation = Situation { nodes: &nodes, pods: &pods, controllers, ..Situation::default() };
+    let state = format!("{:?}", situation.object("StatefulSet", "shop", "db").unwrap().state);
+    assert!(state.contains(CRASHING) && !state.contains("InvalidImageName"), "{state}");
+}
+
+#[test]
 fn a_claim_without_storage_fails_unless_the_new_revision_does_without_it() {
     let claim = parse(json!({
         "metadata": { "name": "data", "namespace": "shop" },

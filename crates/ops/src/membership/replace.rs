@@ -139,7 +139,7 @@ fn question(node: &LeavingNode, replacement: &Replacement) -> String {
         Replacement::Host(name) => format!("by {name}"),
     };
     format!(
-        "Replace {} {replacement_text} in cluster {}?",
+        "Replace {}, {replacement_text} in cluster {}?",
         node.describe(),
         node.inventory.cluster_name
     )

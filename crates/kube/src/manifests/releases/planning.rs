@@ -17,11 +17,11 @@ use super::revision::NextRevision;
 use super::{LEDGER, Releases, check_state, name_of};
 use crate::discovery::{Discovery, ObjectName};
 use crate::manifests::display::{live_digest, sides};
-use crate::manifests::listing::{Found, find_all};
+use crate::manifests::listing::find_all;
 use crate::manifests::planning::without_diff;
 use crate::manifests::pruning::StaleObject;
 use crate::manifests::services::needs_node_port;
-use crate::manifests::{addons, items};
+use crate::manifests::{addons, items, text};
 
 /// Helm can take hundreds of MiB for a large chart, beside the control plane of a small server.
 const DRY_RUNS_AT_ONCE: usize = 2;
@@ -136,7 +136,14 @@ impl Releases<'_> {
         }
         let name = name_of(release);
         let mut next = NextRevision::prepare(self.client, helm, release, history, warnings).await?;
-        live_digests.extend(self.live_digests(&next.old_objects).await?);
+        let live = self.live_objects(&next.old_objects).await?;
+        let pairs = || next.old_objects.iter().zip(&live);
+        // An upgrade resets all objects of a release, also those whose manifests stay the same.
+        live_digests.extend(pairs().filter_map(|(manifest, live)| {
+            Some((ObjectName::of(manifest).to_string(), live_digest(live.as_ref()?, manifest)))
+        }));
+        let shown: Vec<_> =
+            pairs().map(|(manifest, live)| with_edits(manifest, live.as_ref())).collect();
         let new = match next.render().await {
             Ok(objects) => objects,
             Err(error) => {
@@ -170,19 +177,47 @@ impl Releases<'_> {
             }
             result => result?,
         }
-        let changes = differences(&old, &new, release.is_secret || history.is_secret());
+        let changes = differences(&shown, &new, release.is_secret || history.is_secret());
         Ok(if is_plain { Preview::PlainInstallation(changes) } else { Preview::Changes(changes) })
     }
 
-    /// An upgrade resets all `objects` of a release, also those whose manifests stay the same.
-    async fn live_digests(&self, objects: &[Json]) -> Result<Vec<(String, ApiBody)>, ApiError> {
+    pub(super) async fn live_objects(
+        &self,
+        objects: &[Json],
+    ) -> Result<Vec<Option<Json>>, ApiError> {
         let names: Vec<_> = objects.iter().map(ObjectName::of).collect();
         let discovery = &mut Discovery::new(self.client);
         let found = find_all(discovery, self.client, names.iter().collect()).await?;
-        let digest = |((name, manifest), found): ((&ObjectName, _), Option<Found>)| {
-            Some((name.to_string(), live_digest(&found?.live?, manifest)))
-        };
-        Ok(names.iter().zip(objects).zip(found).filter_map(digest).collect())
+        Ok(found.into_iter().map(|found| found?.live).collect())
+    }
+}
+
+/// Returns `manifest` with the values that its fields have in `live`, if somebody has edited that with kubectl. Otherwise
+/// the values differ only in the API server's spelling.
+fn with_edits(manifest: &Json, live: Option<&Json>) -> Json {
+    let is_edited = |live: &&Json| {
+        let mut writers = items(live, "/metadata/managedFields").iter();
+        writers.any(|entry| text(entry, "/manager").starts_with("kubectl"))
+    };
+    live.filter(is_edited).map_or_else(|| manifest.clone(), |live| overlaid(manifest, live))
+}
+
+fn overlaid(manifest: &Json, live: &Json) -> Json {
+    match (manifest, live) {
+        (Json::Object(fields), Json::Object(_)) => {
+            let field = |(key, value): (&String, &Json)| {
+                (
+                    key.clone(),
+                    live.get(key).map_or_else(|| value.clone(), |live| overlaid(value, live)),
+                )
+            };
+            Json::Object(fields.iter().map(field).collect())
+        }
+        (Json::Array(own), Json::Array(live)) if own.len() == live.len() => {
+            own.iter().zip(live).map(|(own, live)| overlaid(own, live)).collect()
+        }
+        (Json::Null, _) => Json::Null,
+        _ => live.clone(),
     }
 }
 
@@ -229,4 +264,26 @@ fn differences(old: &[Json], new: &[Json], is_secret: bool) -> Vec<ObjectChange>
     });
     let dropped = old.iter().filter(|object| counterpart(object, new).is_none());
     applied.chain(dropped.map(|it| change(it, ObjectChangeKind::Delete, Some(it), None))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_plan_shows_the_edit_that_an_upgrade_reverts() {
+        let manifest = json!({ "data": { "text": "chart" }, "ports": [{ "port": 80 }] });
+        let live = |manager| {
+            json!({
+                "metadata": { "managedFields": [{ "manager": manager }] },
+                "data": { "text": "hand", "own": "kept" },
+                "ports": [{ "port": 80, "protocol": "TCP" }],
+            })
+        };
+        let edited = json!({ "data": { "text": "hand" }, "ports": [{ "port": 80 }] });
+        assert_eq!(with_edits(&manifest, Some(&live("kubectl-patch"))), edited);
+        assert_eq!(with_edits(&manifest, Some(&live("helm"))), manifest);
+    }
 }

@@ -11,10 +11,10 @@ use serde_json::Value as Json;
 use super::helm::{self, check_run};
 use super::{OUR_MANAGERS, Record, Releases, annotation, name_of, release_of};
 use crate::client::POLL_INTERVAL;
-use crate::discovery::{Discovery, ObjectName};
+use crate::discovery::ObjectName;
 use crate::manifests::dependents::{self, HELM_POLICY, PartialObject};
 use crate::manifests::ledger::Entry;
-use crate::manifests::listing::{LISTS_AT_ONCE, find_all};
+use crate::manifests::listing::LISTS_AT_ONCE;
 use crate::manifests::pruning::{Fate, StaleObject, fate_of_owner, reason_to_keep};
 use crate::manifests::references::Users;
 use crate::manifests::services::{Staying, find_taken_port};
@@ -142,10 +142,7 @@ impl Releases<'_> {
 
     /// Returns those of `objects` that exist, as the cluster has them.
     async fn live(&self, objects: Vec<Json>) -> Result<Vec<Json>, ApiError> {
-        let names: Vec<_> = objects.iter().map(ObjectName::of).collect();
-        let discovery = &mut Discovery::new(self.client);
-        let found = find_all(discovery, self.client, names.iter().collect()).await?;
-        Ok(found.into_iter().filter_map(|found| found?.live).collect())
+        Ok(self.live_objects(&objects).await?.into_iter().flatten().collect())
     }
 
     async fn fate_of(
