@@ -11,7 +11,6 @@ use super::next_pod::Replacement;
 use super::planning::without_diff;
 use super::pruning::StaleObject;
 use super::references::{Kinds, NextObject, WORKLOADS, backends, next_objects, pod_spec};
-use super::rejections::is_unbound_claim;
 use super::{
     Desired, addons, ingresses, items, limits, mounts, quotas, readers, sharing, ssh_port,
     sub_paths, target_ports, text, uid,
@@ -246,9 +245,7 @@ fn empty_claim(
     let has_source = ["volumeName", "dataSource", "dataSourceRef"]
         .iter()
         .any(|it| next.pointer(&format!("/spec/{it}")).is_some());
-    let is_predecessor = |old: &&StaleObject| {
-        old.name.kind == name.kind && has_claims(&old.live) && !is_unbound_claim(&old.live)
-    };
+    let is_predecessor = |old: &&StaleObject| old.name.kind == name.kind && has_claims(&old.live);
     let old = stale
         .iter()
         .find(is_predecessor)

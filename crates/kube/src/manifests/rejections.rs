@@ -125,7 +125,7 @@ impl Rejection {
 }
 
 /// Returns whether `live` is a claim that has yet to get a volume.
-pub(super) fn is_unbound_claim(live: &Json) -> bool {
+fn is_unbound_claim(live: &Json) -> bool {
     text(live, "/kind") == "PersistentVolumeClaim"
         && text(live, "/status/phase") == "Pending"
         && text(live, "/spec/volumeName").is_empty()
