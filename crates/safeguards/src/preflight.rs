@@ -34,6 +34,7 @@ use crate::rules::{self, Intent, RestartKind};
 use crate::survey::inspection::inspect_hosts;
 use crate::survey::{differences, safety_findings, survey};
 use crate::token::token_findings;
+use crate::transaction::drains;
 
 /// The purpose of a survey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +96,10 @@ pub async fn examine(
             checks::diagnose(&cluster_facts, &inspections, causes, &health)
         }
     };
+    if purpose == SurveyPurpose::Doctor && run.hosts.iter().any(|host| run.cluster.serves_api(host))
+    {
+        findings.extend(drains::predict(&mut run).await);
+    }
     // The other advice is often to run `up`.
     findings.splice(..0, predict_refusals(&mut run, inventory, purpose).await);
     crate::survey::report_unknown_state(&mut run);

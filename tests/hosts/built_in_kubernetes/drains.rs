@@ -81,6 +81,8 @@ pub fn a_pod_stays_with_the_files_of_its_host_path(cluster: &mut Cluster) {
     let volume = json!({ "name": "data", "hostPath": { "path": "/srv/notes", "type": "DirectoryOrCreate" } });
     deploy(cluster, "notes", 1, &json!({ "volumes": [volume] }));
     cluster.wait_for_replicas("notes", "1");
+    let prediction = cluster.run("doctor", &["--output", "json"]).1;
+    assert!(prediction.contains("lacks the files of its hostPath /srv/notes"), "{prediction}");
     expect(cluster, &format!("{REBOOT} --yes"), 6, "lacks the files of its hostPath /srv/notes");
     for command in ["remove agent1 --yes", "reset --limit agent1 --yes"] {
         expect(cluster, command, 2, "lacks the files of its hostPath /srv/notes");

@@ -37,6 +37,8 @@ pub(crate) struct Intent {
     /// The hosts whose nodes restart.
     pub(crate) restarting: Vec<String>,
     pub(crate) restart: RestartKind,
+    /// The hosts whose nodes are drained, unless their settings turn that off.
+    pub(crate) draining: Vec<String>,
     /// Whether no host has a node yet.
     pub(crate) is_new: bool,
     /// Whether `--tags` selects only some tasks.
@@ -93,6 +95,10 @@ impl Intent {
 
     pub(super) fn restarts(&self, host: &HostRun) -> bool {
         self.restarting.iter().any(|name| name == host.name())
+    }
+
+    pub(super) fn drains(&self, host: &HostRun) -> bool {
+        self.draining.iter().any(|name| name == host.name())
     }
 
     /// Returns the changed keys of `config` that have a hazard in the table of flags.

@@ -1,7 +1,8 @@
 //! Performs the reads that rules ask for, and turns their problems into warnings and a refusal.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
@@ -21,7 +22,7 @@ pub(crate) async fn require(
     intent: &Intent,
     lists: &[&[Rule]],
 ) -> Result<(), Failure> {
-    let problems = Box::pin(judge(run, intent, lists)).await;
+    let problems = judge(run, intent, lists).await;
     enforce(run, problems)
 }
 
@@ -32,9 +33,13 @@ pub(crate) async fn predict(
     lists: &[&[Rule]],
     severity: Severity,
 ) -> Vec<Problem> {
-    let problems = Box::pin(judge(run, intent, lists)).await.into_iter().filter(Problem::is_bad);
+    let problems = judge(run, intent, lists).await.into_iter().filter(Problem::is_bad);
+    let impact = if intent.draining.is_empty() {
+        "`up` would refuse to go on"
+    } else {
+        "`reboot` and `upgrade` would refuse to drain the node"
+    };
     let finding = |problem: Problem| {
-        let impact = "`up` would refuse to go on";
         problem.under(Check::Settings).rated(severity).with_value("refused").with_impact(impact)
     };
     problems.map(finding).collect()
@@ -60,7 +65,16 @@ pub(crate) fn enforce(
     )
 }
 
-async fn judge(run: &mut Run<'_>, intent: &Intent, lists: &[&[Rule]]) -> Vec<Problem> {
+/// Returns all problems that the `lists` of rules find with `intent`, and what they could not read.
+pub(crate) fn judge<'a>(
+    run: &'a mut Run<'_>,
+    intent: &'a Intent,
+    lists: &'a [&[Rule]],
+) -> LocalBoxFuture<'a, Vec<Problem>> {
+    Box::pin(apply_rules(run, intent, lists))
+}
+
+async fn apply_rules(run: &mut Run<'_>, intent: &Intent, lists: &[&[Rule]]) -> Vec<Problem> {
     let rules =
         lists.iter().copied().flatten().filter(|rule| !(rule.is_waivable && intent.keeps_changes));
     let mut open: Vec<(usize, &Rule)> = rules.enumerate().collect();
@@ -99,7 +113,9 @@ pub(super) fn first_answers(run: &Run<'_>, intent: &Intent) -> Answers {
             .map(|host| (host.name().to_owned(), HostState::default()))
             .collect(),
         api: listed.into_iter().collect(),
-        lacks_api: !run.hosts.iter().any(|host| run.cluster.serves_api(host)),
+        // A drain comes between a command's changes, which may have repaired the API.
+        lacks_api: intent.draining.is_empty()
+            && !run.hosts.iter().any(|host| run.cluster.serves_api(host)),
     }
 }
 
@@ -160,21 +176,18 @@ async fn read_hosts(run: &mut Run<'_>, answers: &mut Answers, reads: Vec<(String
     }
 }
 
-async fn ask_api(run: &mut Run<'_>, answers: &mut Answers, queries: Vec<ApiQuery>) {
-    for query in queries {
-        if answers.lacks_api || answers.api.contains_key(&query) {
-            continue;
+async fn ask_api(run: &mut Run<'_>, answers: &mut Answers, mut queries: Vec<ApiQuery>) {
+    let mut asked = HashSet::new();
+    queries.retain(|query| asked.insert(query.clone()));
+    let results = api::read_all(run, &queries).await.into_iter().map(|result| match result {
+        Ok(ReadResult::Kubernetes(ApiAnswer::Response(Err(error)))) if !error.is("NotFound") => {
+            Err(error)
         }
-        let answer = match api::read(run, query.clone()).await {
-            Ok(ReadResult::Kubernetes(ApiAnswer::Response(Err(error))))
-                if !error.is("NotFound") =>
-            {
-                Err(error)
-            }
-            answer => answer,
-        };
-        // A node can be ready while its API server is not.
-        answers.lacks_api = answer.is_err() && !api::is_ready(run).await;
-        answers.api.insert(query, Observed::read(API, answer));
-    }
+        result => result,
+    });
+    let results: Vec<_> = results.collect();
+    // A node can be ready while its API server is not.
+    answers.lacks_api |= results.iter().any(Result::is_err) && !api::is_ready(run).await;
+    let results = results.into_iter().map(|result| Observed::read(API, result));
+    answers.api.extend(queries.into_iter().zip(results));
 }

@@ -9,7 +9,9 @@ mod cluster_dns;
 mod components;
 mod disks;
 mod domain;
+mod drains;
 mod eviction;
+mod host_paths;
 mod intent;
 mod judge;
 mod kubelet;
@@ -27,7 +29,7 @@ mod tests;
 
 pub(crate) use intent::Intent;
 pub use intent::RestartKind;
-pub(crate) use judge::{enforce, predict, require, unanswered};
+pub(crate) use judge::{enforce, judge, predict, require, unanswered};
 use k3sup_rs_core::observed::ReadError;
 use k3sup_rs_core::problem::{Check, Problem, Severity};
 pub(crate) use network_policies::will_enforce;
@@ -70,6 +72,17 @@ pub(crate) const RESTARTS: &[Rule] = &[
     Rule::waivable("the pods that a restarted kubelet would end", kubelet::keeps_its_pods),
     Rule::new("the edits of K3s's ConfigMaps", packaged_edits::survive),
 ];
+
+/// The rules for the drains of a command. Each problem that they find has its host as the subject.
+pub(crate) const DRAINS: &[Rule] = &[Rule::new("the drains", drains::can_complete)];
+
+/// The rule for a drain that only the control node can apply, because it compares hosts.
+pub(crate) const HOST_PATHS: &[Rule] =
+    &[Rule::new("the files that pods leave behind", drains::keep_host_paths)];
+
+/// The rules for a node that leaves the cluster without a successor.
+pub(crate) const DEPARTURES: &[Rule] =
+    &[Rule::new("the labels that pods need", drains::keep_labels)];
 
 /// The rules for erasing a node.
 pub(crate) const ERASURE: &[Rule] = &[Rule::new("the disk of the store", disks::store_is_mounted)];

@@ -250,7 +250,7 @@ impl<'r, 'a> Observation<'r, 'a> {
         self.note(ReadError::new(host.name(), reason), !self.is_ready(host))
     }
 
-    fn unexpected(&self, source: &str) -> ReadError {
+    pub(super) fn unexpected(&self, source: &str) -> ReadError {
         self.note(ReadError::new(source, "the host sent an unexpected reply"), false)
     }
 

@@ -6,7 +6,10 @@ use k3sup_rs_core::secret::Secret;
 use k3sup_rs_inventory::{Inventory, InventoryRequest};
 use k3sup_rs_protocol::layout::Distribution;
 use k3sup_rs_protocol::view::ClusterView;
-use k3sup_rs_protocol::{ApiAnswer, ApiBody, ApiQuery, HostError, Read, ReadResult};
+use k3sup_rs_protocol::{
+    ApiAnswer, ApiBody, ApiQuery, DrainObstacles, HostError, MovingHostPath, PathFacts, PathKind,
+    Read, ReadResult,
+};
 use k3sup_rs_runner::{Job, Library, Options, reach};
 use serde_json::json;
 
@@ -146,4 +149,46 @@ fn a_new_domain_is_refused_if_the_kubelets_do_not_tell_theirs() {
         |_| broken(),
     );
     assert!(problems.iter().any(Problem::is_bad), "{problems:?}");
+}
+
+/// Returns the problems with draining `s1`, whose pod would take a `hostPath` to `s2`. `tree` lists it on a host.
+fn moving_files(tree: impl Fn(&str, bool) -> Answer) -> Vec<String> {
+    let of_api = |_: &ApiQuery| {
+        let (workload, path) = ("Deployment shop/notes".into(), "/srv".into());
+        let host_paths = vec![MovingHostPath { workload, path, places: vec!["s2".into()] }];
+        let obstacles = DrainObstacles { host_paths, ..DrainObstacles::default() };
+        Ok(ReadResult::Kubernetes(ApiAnswer::DrainObstacles(obstacles)))
+    };
+    let of_host = |host: &str, read: &Read| match read {
+        Read::Tree { hash, .. } => tree(host, *hash),
+        Read::File { .. } => Ok(ReadResult::File(Some(b"/dev/a / ext4 rw".as_slice().into()))),
+        _ => Ok(ReadResult::Path(None)),
+    };
+    let intent = Intent { draining: vec!["s1".into()], ..Intent::default() };
+    apply(drains::keep_host_paths, &intent, "", of_host, of_api).iter().map(Problem::line).collect()
+}
+
+#[test]
+fn a_pod_moves_only_to_a_node_that_is_known_to_have_its_files() {
+    let file = |content: &str, modified_ns, hash: bool| {
+        let mut facts =
+            PathFacts { kind: PathKind::File, size: content.len() as u64, ..PathFacts::default() };
+        (facts.inode.modified_ns, facts.sha256) = (modified_ns, hash.then(|| content.to_owned()));
+        Ok(ReadResult::Tree(Some(vec![("/srv/file".to_owned(), facts)])))
+    };
+    let with_copy = |copy: &dyn Fn(bool) -> Answer| {
+        moving_files(|host, hash| if host == "s1" { file("text", 1, hash) } else { copy(hash) })
+    };
+    let lacks =
+        ["s1: Deployment shop/notes could move to s2, which lacks the files of its hostPath /srv"];
+    assert_eq!(with_copy(&|_| Ok(ReadResult::Tree(None))), lacks);
+    assert_eq!(with_copy(&|hash| file("past", 2, hash)), lacks);
+    assert!(with_copy(&|hash| file("text", 2, hash)).is_empty());
+    assert!(with_copy(&|hash| if hash { broken() } else { file("text", 1, false) }).is_empty());
+    let unknown = with_copy(&|_| broken());
+    assert!(
+        unknown[0].contains("may lack") && unknown[1] == "cannot check it: s2: broken",
+        "{unknown:?}"
+    );
+    assert!(moving_files(|_, _| Ok(ReadResult::Tree(None))).is_empty());
 }

@@ -10,6 +10,9 @@ use k3sup_rs_protocol::{CommandSpec, HostError, Output, Read, ReadResult, Servic
 /// The size of the largest file that is inspected.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
+/// The same for the mount table, which has several lines for each pod.
+const MOUNTS_BYTES_MAX: u64 = 16 << 20;
+
 /// The time after which a command's result counts as unknown.
 const COMMAND_TIMEOUT_MS: u64 = 10_000;
 
@@ -75,8 +78,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub(super) fn mounts(&mut self) -> Observed<Mounts> {
-        Mounts::parse(self.text("/proc/mounts").unwrap_or_default().as_bytes())
+    pub(crate) fn mounts(&mut self) -> Observed<Mounts> {
+        let table = Read::File { path: "/proc/mounts".to_owned(), bytes_max: MOUNTS_BYTES_MAX };
+        match self.get(table) {
+            Some(ReadResult::File(Some(table))) => Mounts::parse(table),
+            _ => Mounts::parse(b""),
+        }
     }
 
     /// Returns what `result` has found, or notes why that is unknown.

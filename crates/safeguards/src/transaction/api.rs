@@ -45,18 +45,31 @@ pub(super) fn servers(run: &Run<'_>) -> Vec<(usize, KubernetesApi)> {
     servers
 }
 
-pub(crate) async fn read(run: &mut Run<'_>, query: ApiQuery) -> Result<ReadResult, ApiError> {
-    let mut reason = NO_SERVER.to_owned();
+/// Answers `queries` in one round trip. The next server gets those that have failed.
+pub(crate) async fn read_all(
+    run: &mut Run<'_>,
+    queries: &[ApiQuery],
+) -> Vec<Result<ReadResult, ApiError>> {
+    let mut answers: Vec<_> = queries.iter().map(|_| Err(ApiError::other(NO_SERVER))).collect();
     for (index, api) in servers(run) {
-        let Some(host) = run.hosts.get_mut(index) else { continue };
-        let (user, read) = (host.observing_user(), Read::Kubernetes { api, query: query.clone() });
-        match host.read_uncached(&run.context, user.as_deref(), read).await {
-            Ok(Ok(result)) => return Ok(result),
-            Ok(Err(error)) => reason = error.message,
-            Err(_) => {}
+        let open = answers.iter_mut().zip(queries).filter(|(answer, _)| answer.is_err());
+        let (open, reads): (Vec<_>, Vec<_>) = open
+            .map(|(answer, query)| {
+                (answer, Read::Kubernetes { api: api.clone(), query: query.clone() })
+            })
+            .unzip();
+        let Some(host) = run.hosts.get_mut(index).filter(|_| !reads.is_empty()) else { continue };
+        let user = host.observing_user();
+        let results = host.read_all_uncached(&run.context, user.as_deref(), reads).await;
+        for (answer, result) in open.into_iter().zip(results.into_iter().flatten()) {
+            *answer = result.map_err(|error| ApiError::other(error.message));
         }
     }
-    Err(ApiError::other(reason))
+    answers
+}
+
+pub(crate) async fn read(run: &mut Run<'_>, query: ApiQuery) -> Result<ReadResult, ApiError> {
+    read_all(run, &[query]).await.pop().unwrap_or_else(|| Err(unexpected_reply()))
 }
 
 pub(crate) async fn ask(run: &mut Run<'_>, query: ApiQuery) -> Result<ApiAnswer, ApiError> {

@@ -1,35 +1,30 @@
-//! Refuses the drains that no waiting could complete, or that would part a workload from its files.
+//! Applies the rules for drains at the right moments, and words their refusal.
 //!
 //! A command learns which nodes it drains from its plan or from a run in check mode, so the refusal
 //! precedes its first change.
 
-use std::collections::BTreeMap;
-
 use k3sup_rs_ansible::modules::drain_timeout_ms;
 use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_core::problem::Problem;
-use k3sup_rs_core::problem::Waiver;
+use k3sup_rs_core::problem::{Problem, Severity, Waiver};
 use k3sup_rs_inventory::NodeSettings;
-use k3sup_rs_protocol::{
-    ApiAction, ApiAnswer, ApiQuery, Change, DrainObstacles, DrainOptions, Maintenance,
-};
+use k3sup_rs_protocol::{ApiAction, Change, DrainOptions, Maintenance};
 use k3sup_rs_runner::execution::job::{ItemOutcome, ItemStage, Job};
 use k3sup_rs_runner::hosts::host::HostRun;
 
-use super::api;
-use super::host_paths::files_left_behind;
+use crate::cluster::ClusterState;
 use crate::envelope::OperationSpec;
 use crate::node::settings_of;
+use crate::rules::{Intent, Rule};
 use crate::{Run, rules};
 
 /// A `before` hook may remove an obstacle, for example by scaling an application up.
-fn has_hook(run: &Run<'_>, index: usize) -> bool {
-    run.hosts.get(index).is_some_and(|host| settings_of(host).hook_before().is_some())
+fn has_hook(host: &HostRun) -> bool {
+    settings_of(host).hook_before().is_some()
 }
 
 fn is_part_of(run: &Run<'_>, spec: &OperationSpec) -> bool {
-    run.policy.participation.is_some_and(|it| it.envelope().spec.command == spec.command)
+    run.policy.participation.is_some_and(|part| part.envelope().spec.command == spec.command)
 }
 
 /// Returns whether the run resets some nodes of a cluster whose applications are to keep serving. It
@@ -38,10 +33,6 @@ pub(crate) fn resets_some_nodes(run: &Run<'_>) -> bool {
     is_part_of(run, OperationSpec::RESET)
         && run.cluster.has_kubernetes()
         && !run.context.options.ends_cluster
-}
-
-pub(super) fn index_of(run: &Run<'_>, node: &str) -> Option<usize> {
-    run.hosts.iter().position(|it| run.cluster.node_name(it.name()) == node)
 }
 
 /// Returns the options for the drain of a host with `settings`, unless they turn that off.
@@ -59,50 +50,49 @@ pub fn drain_options(settings: NodeSettings<'_>) -> Option<DrainOptions> {
 }
 
 /// Returns the Node of `host`, with the options of its drain.
-pub(crate) fn maintenance(run: &Run<'_>, host: &HostRun) -> Maintenance {
+pub(crate) fn maintenance(cluster: &ClusterState, host: &HostRun) -> Maintenance {
     let drain = drain_options(settings_of(host));
-    Maintenance { node: run.cluster.node_name(host.name()).to_owned(), drain }
+    Maintenance { node: cluster.node_name(host.name()).to_owned(), drain }
 }
 
-/// Returns the Node of the host at `index` with its obstacles, if it is drained.
-async fn ask(run: &mut Run<'_>, index: usize) -> Result<Option<(String, DrainObstacles)>, Failure> {
-    let host = run.hosts.get(index).filter(|host| run.cluster.has_kubelet(host.name()));
-    let request = host.map(|host| maintenance(run, host));
-    let Some(request) = request.filter(|request| request.drain.is_some()) else { return Ok(None) };
-    let node = request.node.clone();
-    let error = match api::ask(run, ApiQuery::DrainObstacles(request)).await {
-        Ok(ApiAnswer::DrainObstacles(obstacles)) => return Ok(Some((node, obstacles))),
-        Ok(_) => api::unexpected_reply(),
-        Err(error) => error,
-    };
-    let problem = rules::unanswered(run, &format!("the drain of {node}"), error).await;
-    rules::enforce(run, problem).map(|()| None)
+/// Applies `lists` to the drains of the hosts `draining`, and returns the obstacles. Fails if one cannot be checked.
+async fn obstacles(
+    run: &mut Run<'_>,
+    draining: Vec<String>,
+    lists: &[&[Rule]],
+) -> Result<Vec<Problem>, Failure> {
+    let problems = rules::judge(run, &Intent { draining, ..Intent::of(run) }, lists).await;
+    let (obstacles, others): (Vec<_>, Vec<_>) =
+        problems.into_iter().partition(|problem| problem.is_bad() && problem.host().is_some());
+    rules::enforce(run, others).map(|()| obstacles)
 }
 
 /// Notes the obstacles on the hosts at `indices`. With a hook, a check only warns of them.
 pub(crate) async fn find_obstacles(run: &mut Run<'_>, indices: &[usize]) -> Result<(), Failure> {
-    for &index in indices {
-        let has_hook = has_hook(run, index);
-        if has_hook && !run.context.options.check {
-            continue;
-        }
-        let Some((node, DrainObstacles { mut lasting, host_paths, .. })) = ask(run, index).await?
-        else {
-            continue;
-        };
-        lasting.extend(files_left_behind(run, &node, &host_paths).await);
-        for obstacle in lasting {
-            if has_hook {
-                run.context.warn(format!(
-                    "unless its `before` hook changes this, {node} cannot be drained: {}",
-                    obstacle.sentence()
-                ));
-            } else {
-                run.policy.transactions.obstacles.push((node.clone(), obstacle));
-            }
+    let (hooked, others): (Vec<_>, Vec<_>) =
+        indices.iter().partition(|index| run.hosts.get(**index).is_some_and(has_hook));
+    let lists = &[rules::DRAINS, rules::HOST_PATHS];
+    if run.context.options.check {
+        for obstacle in obstacles(run, run.host_names(&hooked), lists).await? {
+            let sentence = obstacle.sentence();
+            run.context.warn(format!(
+                "unless its `before` hook changes this, a node cannot be drained: {sentence}"
+            ));
         }
     }
+    let found = obstacles(run, run.host_names(&others), lists).await?;
+    run.policy.transactions.obstacles.extend(found);
     Ok(())
+}
+
+/// Returns the obstacles for which a drain of each working node would be refused, as warnings.
+pub(crate) async fn predict(run: &mut Run<'_>) -> Vec<Problem> {
+    let is_drained = |host: &&HostRun| {
+        !host.observe_only && !has_hook(host) && run.cluster.is_ready(host.name())
+    };
+    let draining = run.hosts.iter().filter(is_drained).map(|host| host.name().to_owned()).collect();
+    let intent = Intent { draining, ..Intent::default() };
+    rules::predict(run, &intent, &[rules::DRAINS, rules::HOST_PATHS], Severity::Warning).await
 }
 
 /// Fails those of `jobs` that would leave files behind, and for which [`find_obstacles`] could not decide:
@@ -118,45 +108,19 @@ pub(crate) async fn check_before_start(run: &mut Run<'_>, jobs: &mut [Job]) {
         else {
             continue;
         };
-        let follows_hook = |index| !run.context.options.check && has_hook(run, index);
-        let index = index_of(run, node).filter(|index| drain.is_final || follows_hook(*index));
-        let Some(index) = index else { continue };
-        let (node, obstacles) = match ask(run, index).await {
-            Ok(Some(answer)) => answer,
-            Ok(None) => continue,
-            Err(failure) => {
-                item.stage = ItemStage::Ended(Box::new(ItemOutcome::failed(failure.message)));
-                continue;
-            }
+        let follows_hook = |host: &HostRun| !run.context.options.check && has_hook(host);
+        let host = run.hosts.iter().find(|host| run.cluster.node_name(host.name()) == node);
+        let Some(host) = host.filter(|host| drain.is_final || follows_hook(host)) else { continue };
+        let departs = drain.is_final && !is_part_of(run, OperationSpec::REPLACE);
+        let lists = [rules::HOST_PATHS, if departs { rules::DEPARTURES } else { &[] }];
+        let message = match obstacles(run, vec![host.name().to_owned()], &lists).await {
+            Ok(found) => found.first().map(|obstacle| {
+                format!("cannot drain {}. No pod was evicted", obstacle.sentence())
+            }),
+            Err(failure) => Some(failure.message),
         };
-        if drain.is_final && !is_part_of(run, OperationSpec::REPLACE) {
-            warn_of_lost_labels(run, index, obstacles.needed_labels);
-        }
-        if let Some(obstacle) = files_left_behind(run, &node, &obstacles.host_paths).await.first() {
-            let message =
-                format!("cannot drain {node}: {}. No pod was evicted", obstacle.sentence());
+        if let Some(message) = message {
             item.stage = ItemStage::Ended(Box::new(ItemOutcome::failed(message)));
-        }
-    }
-}
-
-/// Names the `needed` labels of each workload that the inventory gives to no node.
-fn warn_of_lost_labels(
-    run: &mut Run<'_>,
-    index: usize,
-    needed: BTreeMap<String, BTreeMap<String, String>>,
-) {
-    let nodes = run.cluster.workloads.as_ref().map_or_default(|it| it.nodes.as_slice());
-    let Some(host) = run.hosts.get_mut(index) else { return };
-    for (workload, mut labels) in needed {
-        labels.retain(|key, value| nodes.iter().all(|it| it.labels.get(key) != Some(&*value)));
-        let labels: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        if !labels.is_empty() {
-            let warning = format!(
-                "{workload} needs a node with {}, which is lost with this one; add that to `node_labels` of the host that is to run it",
-                labels.join(", ")
-            );
-            host.warn_once(&run.context, &warning);
         }
     }
 }
@@ -168,8 +132,9 @@ pub(crate) fn refuse_obstacles(run: &mut Run<'_>) -> Result<(), Failure> {
         return Ok(());
     }
     let (mut lines, mut steps, mut effects) = (Vec::new(), Vec::new(), Vec::new());
-    for (node, Problem { message, remedy, waiver, .. }) in obstacles {
-        lines.push(format!("{node}: {message}"));
+    for obstacle in obstacles {
+        lines.push(obstacle.line());
+        let Problem { remedy, waiver, .. } = obstacle;
         steps.extend(Some(remedy).filter(|step| !steps.contains(step)));
         if let Some(Waiver::DrainForce(effect)) = waiver
             && !effects.contains(&effect)

@@ -26,7 +26,6 @@ pub(crate) mod drains;
 mod driver;
 mod drop_ins;
 mod heartbeats;
-mod host_paths;
 mod judge;
 mod metadata;
 mod node;
@@ -76,8 +75,8 @@ pub(crate) struct Transactions {
     moved: BTreeSet<String>,
     /// The nodes whose new files are committed.
     committed: Vec<Committed>,
-    /// The reasons why nodes cannot be drained, each with its node.
-    obstacles: Vec<(String, Problem)>,
+    /// The reasons why nodes cannot be drained, each with its host.
+    obstacles: Vec<Problem>,
     /// What the checks of the maintenance conditions have shown.
     gate: conditions::Gate,
     /// Whether every node that got new settings has verifiably returned to its previous ones.

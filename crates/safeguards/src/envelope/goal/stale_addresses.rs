@@ -37,7 +37,7 @@ pub(super) fn targets<'a>(run: &Run<'_>, applications: &'a Applications) -> Vec<
         Some(Target {
             index,
             host: host.name().to_owned(),
-            request: drains::maintenance(run, host),
+            request: drains::maintenance(&run.cluster, host),
             pods,
         })
     });

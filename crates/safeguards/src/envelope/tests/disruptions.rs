@@ -5,6 +5,7 @@ use k3sup_rs_protocol::{Nic, NicAddress};
 use super::transactions::{SETTING, serving};
 use super::*;
 use crate::fake::crash_points;
+use crate::observe::ClusterRun as _;
 
 const HOSTS: [&str; 3] = ["s1", "s2", "s3"];
 
@@ -485,6 +486,20 @@ fn an_agent_that_does_not_start_is_rolled_back_although_its_batch_is_harmed() {
         project.screen.warnings
     );
     assert!(project.has_warning("new since the restart of a2"), "{:#?}", project.screen.warnings);
+}
+
+#[test]
+fn doctor_predicts_the_drains_that_a_command_refuses() {
+    let project = serving(Distribution::K3s, &HOSTS);
+    project.world().application.as_mut().unwrap().pinned = ["s2", "s3"].map(String::from).into();
+    let (envelope, mut events) = (project.envelope(OperationSpec::REBOOT).unwrap(), Vec::new());
+    let mut run = crate::policy::new_run(project.job(&envelope, ""), &mut events).unwrap();
+    let findings = block_on(async {
+        run.gather(&Playbook { file: String::new(), plays: Vec::new() }).await.unwrap();
+        crate::transaction::drains::predict(&mut run).await
+    });
+    let lines: Vec<_> = findings.iter().map(|finding| (finding.line(), finding.is_bad())).collect();
+    assert_eq!(lines, [("s2: a budget".to_owned(), false), ("s3: a budget".to_owned(), false)]);
 }
 
 #[test]
