@@ -426,6 +426,8 @@ pub(crate) struct ContainerState {
 pub(crate) struct StateReason {
     #[serde(rename = "finishedAt")]
     pub(crate) finished_at: Option<String>,
+    #[serde(rename = "exitCode")]
+    pub(crate) exit_code: Option<i32>,
     pub(crate) reason: String,
     pub(crate) message: String,
 }
@@ -481,6 +483,12 @@ impl Pod {
     /// Returns the state of a container that has crashed or cannot start.
     pub(crate) fn failure(&self) -> Option<&StateReason> {
         self.containers().find_map(ContainerStatus::failure)
+    }
+
+    /// Returns the latest end of the container that [`Self::failure`] is about.
+    pub(crate) fn failed_exit(&self) -> Option<&StateReason> {
+        let failed = self.containers().find(|container| container.failure().is_some())?;
+        failed.state.terminated.as_ref().or(failed.last_state.terminated.as_ref())
     }
 
     /// Returns the path of the last `lines` that a container has printed before its crash.

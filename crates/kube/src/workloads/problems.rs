@@ -62,8 +62,9 @@ pub(crate) fn explain(pod: &Pod, nodes: &[NodeState], events: &[Event]) -> (Work
         let place = pod.failed_container().map(|it| format!(" in the container {it}"));
         let reason = format!("{}{}", state.reason, place.unwrap_or_default());
         // That message has only the pause, which keeps changing, and the pod's UID.
-        let message = if state.reason == "CrashLoopBackOff" { "" } else { &state.message };
-        return (Application, describe(&reason, message));
+        let says_why = state.reason != "CrashLoopBackOff" && !state.message.is_empty();
+        let message = if says_why { Some(state.message.clone()) } else { describe_exit(pod) };
+        return (Application, describe(&reason, &message.unwrap_or_default()));
     }
     if let Some(gates) = pod.unmet_gates() {
         return (Starting, describe("a pod has not passed its readiness gates", gates));
@@ -76,6 +77,13 @@ pub(crate) fn explain(pod: &Pod, nodes: &[NodeState], events: &[Event]) -> (Work
         return (Starting, format!("a pod is waiting for its init container {name}"));
     }
     setup_failure(pod, events).unwrap_or_else(|| (Starting, "a pod is starting".to_owned()))
+}
+
+/// A container that is killed for its memory leaves no other trace.
+fn describe_exit(pod: &Pod) -> Option<String> {
+    let exit = pod.failed_exit()?;
+    let cause = if exit.reason == "OOMKilled" { ", out of memory" } else { "" };
+    Some(format!("exit code {}{cause}", exit.exit_code?))
 }
 
 fn setup_failure(pod: &Pod, events: &[Event]) -> Option<(WorkloadCause, String)> {
@@ -127,6 +135,16 @@ mod tests {
         });
         let (_, text) = explain(&parse(json!({ "status": status })), &[], &[]);
         assert_eq!(text, "Error in the container migrate");
+    }
+
+    #[test]
+    fn a_crash_names_its_exit_code_and_a_lack_of_memory() {
+        let status = json!({ "containerStatuses": [{
+            "state": { "waiting": { "reason": "CrashLoopBackOff", "message": "back-off 10s" } },
+            "lastState": { "terminated": { "reason": "OOMKilled", "exitCode": 137 } },
+        }] });
+        let (_, text) = explain(&parse(json!({ "status": status })), &[], &[]);
+        assert_eq!(text, "CrashLoopBackOff: exit code 137, out of memory");
     }
 
     #[test]
