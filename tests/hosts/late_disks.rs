@@ -79,8 +79,11 @@ fn boot_without_disks(attach: &str, source: &str) -> Fleet {
     let output = fleet.run(&["snapshot", "save", "-i", &fleet.inventory()]);
     let expected = &format!("/mnt/usb, which {source} lists but is not mounted");
     assert!(!output.status.success() && shown(&output).contains(expected), "{}", shown(&output));
-    let list = shown(&fleet.run(&["snapshot", "ls", "-i", &fleet.inventory()]));
-    assert!(list.contains(expected), "{list}");
+    for script in ["mkdir /mnt/usb/snapshots", "rmdir /mnt/usb/snapshots"] {
+        fleet.on(HOST, script);
+        let list = shown(&fleet.run(&["snapshot", "ls", "-i", &fleet.inventory()]));
+        assert!(list.contains(expected), "{script}: {list}");
+    }
     let output = shown(&fleet.run(&["up", "--yes", "-i", &fleet.inventory()]));
     assert!(output.contains("because /mnt/usb is not mounted"), "{output}");
     assert_eq!(fleet.on(HOST, "ls -A /mnt/usb"), "");

@@ -67,21 +67,23 @@ pub(crate) fn list(dir: &str, metadata: &str) -> HostResult<Vec<SnapshotView>> {
     let (dir, metadata) = (absolute(dir)?, absolute(metadata)?);
     let io_error = |error: io::Error| HostError::io("list", dir.display(), &error);
     let entries = match std::fs::read_dir(dir) {
-        Err(error) if is_absent(&error) => {
-            // An empty list would say that the snapshots are gone.
-            let missing = local_mounts::missing_above(dir).map_err(io::Error::other);
-            let Some(mount) = missing.map_err(io_error)? else { return Ok(Vec::new()) };
-            return Err(io_error(io::Error::other(format!("it is below {mount}"))));
-        }
-        other => other.map_err(io_error)?,
+        Err(error) if is_absent(&error) => None,
+        other => Some(other.map_err(io_error)?),
     };
     let mut snapshots = Vec::new();
-    for entry in entries {
+    for entry in entries.into_iter().flatten() {
         let entry = entry.map_err(io_error)?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if let Some(parsed) = SnapshotName::parse(&name) {
             snapshots.push((parsed.unix_s, name, entry.path()));
         }
+    }
+    // An empty list would say that the snapshots are gone.
+    if snapshots.is_empty()
+        && let Some(mount) =
+            local_mounts::missing_above(dir).map_err(io::Error::other).map_err(io_error)?
+    {
+        return Err(io_error(io::Error::other(format!("it is below {mount}"))));
     }
     snapshots.sort();
     let newest = snapshots.iter().rev().take(LISTED_MAX);
