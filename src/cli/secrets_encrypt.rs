@@ -22,7 +22,12 @@ pub(crate) enum Command {
     /// Enable encryption on a running cluster and encrypt its Secrets
     Enable(Change),
     /// Generate a new key and re-encrypt all Secrets with it
-    RotateKeys(Change),
+    RotateKeys {
+        #[command(flatten)]
+        change: Change,
+        #[command(flatten)]
+        safety: SafetySnapshotArgs,
+    },
 }
 
 /// Arguments of `secrets-encrypt status`.
@@ -63,8 +68,6 @@ pub(crate) struct Change {
     server: Option<String>,
     #[command(flatten)]
     verification: VerificationArgs,
-    #[command(flatten)]
-    safety: SafetySnapshotArgs,
 }
 
 /// A step that the playbooks take on a server.
@@ -81,18 +84,15 @@ pub(crate) async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Status(args) => status(&args).await,
         Command::Enable(args @ Change { stage: Some(stage), .. })
-        | Command::RotateKeys(args @ Change { stage: Some(stage), .. }) => {
+        | Command::RotateKeys { change: args @ Change { stage: Some(stage), .. }, .. } => {
             run_locally(args, stage).await
         }
         Command::Enable(args) => {
-            secrets_encrypt::enable(&args.run.context_with(&[&args.verification, &args.safety]))
-                .await
+            secrets_encrypt::enable(&args.run.context_with(&[&args.verification])).await
         }
-        Command::RotateKeys(args) => {
-            secrets_encrypt::rotate_keys(
-                &args.run.context_with(&[&args.verification, &args.safety]),
-            )
-            .await
+        Command::RotateKeys { change, safety } => {
+            secrets_encrypt::rotate_keys(&change.run.context_with(&[&change.verification, &safety]))
+                .await
         }
     }
 }
