@@ -80,6 +80,17 @@ jobs:
           apt-get install -qq --yes python3-venv qemu-user-static
       - run: cargo xtask dist --quick aarch64
 
+  doc-comments:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    container:
+      image: rust:1.100-bookworm
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: cargo xtask doc
+
   # A program that is built on a newer system must still start on older hosts.
   newer-glibc:
     runs-on: ubuntu-latest

@@ -2,7 +2,8 @@
 //!
 //! On two cores CI is limited by CPU time. The pipeline therefore runs work that waits (downloads)
 //! concurrently with work that computes, and compiles the workspace only twice: once for Clippy
-//! and the tests, and once with optimisation, for the packages and the test clusters.
+//! and the tests, and once with optimisation, for the packages and the test clusters. Rustdoc would
+//! check every dependency again, so it has its own job in the workflow.
 
 use std::path::Path;
 
@@ -32,23 +33,24 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
     let test_tools = Job::spawn(sh, "tools", cmd!(sh, "{xtask} tools").args(tools::for_ci()))?;
     // Another architecture would compile everything once more, so it has its own job in the workflow.
     let arch = std::env::consts::ARCH;
-    let packages = Job::spawn(sh, "dist", cmd!(sh, "{xtask} dist --quick {arch}"))?;
+    // Its last crates use only one core, so it goes first, and the other builds fill the second.
+    let packages = Job::spawn(sh, "dist", cmd!(sh, "nice -n -5 {xtask} dist --quick {arch}"))?;
+    // This build uses the time in which the tests with pods wait for Kubernetes.
+    let release = Job::spawn(sh, "release", cmd!(sh, "nice -n 19 {xtask} tools last-release"))?;
 
     // The tests run the program that is packaged. They read this variable when they are compiled.
     sh.set_var("K3SUP_TEST_PROGRAM", dist::quick_program(sh)?);
     let compilation = step("build and Clippy", || build_with_clippy(sh, &["--lib", "--test=*"]))?;
-    // The last crates of the optimised build leave a core idle.
+    step("other targets", || build_with_clippy(sh, &["--all-targets"]))?;
     step("crate archives", || crates::check(sh, &compilation))?;
+    step("xtask", || check_xtask(sh))?;
     step("test tools", || test_tools.wait())?;
     step("packages", || packages.wait())?;
 
-    // These tests often wait for Kubernetes, and the remaining checks use that time.
-    let pods = Job::spawn(sh, "pods", test::with_pods(sh, Selection::WithoutLongTests)?)?;
-    step("doc comments", || check::documentation(sh))?;
-    step("other targets", || build_with_clippy(sh, &["--all-targets", "--jobs=1"]))?;
-    step("xtask", || check_xtask(sh))?;
+    let pods = test::with_pods(sh, Selection::WithoutLongTests)?;
     process::all_succeeded([
-        step("tests on hosts with pods", || pods.wait()),
+        step("tests on hosts with pods", || Ok(pods.run()?)),
+        step("last release", || release.wait()),
         step("upgrade from the last release", || test::upgrade(sh)),
         step("installation methods", || dist::smoke_test::run(sh, false)),
         test::run_without_pods(sh, Selection::WithoutLongTests),

@@ -63,9 +63,10 @@ const OPTIONAL_TOOLS: [(&str, Installer); 3] = [
 /// The release of Ansible that the tests and benchmarks compare with.
 const ANSIBLE_CORE: &str = "ansible-core==2.19.15";
 
-/// Returns the names of the test tools that CI needs.
+/// Returns the names of the test tools that CI needs before its first test.
 pub(crate) fn for_ci() -> impl Iterator<Item = &'static str> {
-    TEST_TOOLS.into_iter().map(|(name, _)| name).filter(|name| !LONG_TEST_TOOLS.contains(name))
+    let names = TEST_TOOLS.into_iter().map(|(name, _)| name);
+    names.filter(|name| !LONG_TEST_TOOLS.contains(name) && *name != "last-release")
 }
 
 /// Installs the named tools, or all test tools, and prints their locations.
