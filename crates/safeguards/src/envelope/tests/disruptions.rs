@@ -496,6 +496,7 @@ fn doctor_predicts_the_drains_that_a_command_refuses() {
     let mut run = crate::policy::new_run(project.job(&envelope, ""), &mut events).unwrap();
     let findings = block_on(async {
         run.gather(&Playbook { file: String::new(), plays: Vec::new() }).await.unwrap();
+        assert!(crate::survey::safety_findings(&mut run).is_empty());
         crate::transaction::drains::predict(&mut run).await
     });
     let lines: Vec<_> = findings.iter().map(|finding| (finding.line(), finding.is_bad())).collect();
