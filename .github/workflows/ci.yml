@@ -80,7 +80,7 @@ jobs:
           apt-get install -qq --yes python3-venv qemu-user-static
       - run: cargo xtask dist --quick aarch64
 
-  doc-comments:
+  crates:
     runs-on: ubuntu-latest
     timeout-minutes: 20
     container:
@@ -89,7 +89,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: cargo xtask doc
+      - run: cargo xtask crates
 
   # A program that is built on a newer system must still start on older hosts.
   newer-glibc:

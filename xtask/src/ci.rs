@@ -2,8 +2,8 @@
 //!
 //! On two cores CI is limited by CPU time. The pipeline therefore runs work that waits (downloads)
 //! concurrently with work that computes, and compiles the workspace only twice: once for Clippy
-//! and the tests, and once with optimisation, for the packages and the test clusters. Rustdoc would
-//! check every dependency again, so it has its own job in the workflow.
+//! and the tests, and once with optimisation, for the packages and the test clusters. The checks of
+//! what is published, the doc comments and the crate archives, have their own job in the workflow.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use xshell::{Shell, cmd};
 use crate::compile::Compilation;
 use crate::process::{self, Job, step};
 use crate::test::Selection;
-use crate::{book, check, crates, dist, lint, test, tools, workspace};
+use crate::{book, check, dist, lint, test, tools, workspace};
 
 /// Runs every check, and all but the longest tests.
 pub(crate) fn run(sh: &Shell) -> Result<()> {
@@ -40,9 +40,8 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
 
     // The tests run the program that is packaged. They read this variable when they are compiled.
     sh.set_var("K3SUP_TEST_PROGRAM", dist::quick_program(sh)?);
-    let compilation = step("build and Clippy", || build_with_clippy(sh, &["--lib", "--test=*"]))?;
+    step("build and Clippy", || build_with_clippy(sh, &["--lib", "--test=*"]))?;
     step("other targets", || build_with_clippy(sh, &["--all-targets"]))?;
-    step("crate archives", || crates::check(sh, &compilation))?;
     step("xtask", || check_xtask(sh))?;
     step("test tools", || test_tools.wait())?;
     step("packages", || packages.wait())?;
@@ -61,10 +60,10 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
 ///
 /// `cargo clippy` would check all dependencies a second time. The wrapper stays set, because
 /// `cargo test` would otherwise compile the workspace again.
-fn build_with_clippy(sh: &Shell, targets: &[&str]) -> Result<Compilation> {
+fn build_with_clippy(sh: &Shell, targets: &[&str]) -> Result<()> {
     let sysroot = cmd!(sh, "rustc --print sysroot").read()?;
     sh.set_var("RUSTC_WORKSPACE_WRAPPER", Path::new(&sysroot).join("bin/clippy-driver"));
-    Compilation::build(sh, targets)
+    Compilation::build(sh, targets).map(drop)
 }
 
 /// Lints and tests this crate, which the main build leaves out.
