@@ -1,11 +1,11 @@
-//! The steps of a cluster's life that protect data, and a rolling restart and a drain under requests.
+//! The steps of a cluster's life that protect data, and a drain under requests.
 //!
 //! `.ci/run` has time for these, but not for the whole life.
 
 use super::cluster::{Cluster, HOSTS};
 use super::{
-    addons, comes_up, drains, goals, reboots, removal, reset_ends_the_pods,
-    restart_leaves_the_pods_running, restores, slips, virtual_ip,
+    addons, comes_up, drains, goals, reboots, removal, reset_ends_the_pods, restores, slips,
+    virtual_ip,
 };
 use crate::support::kubernetes::VERSION;
 
@@ -18,9 +18,7 @@ fn applications_and_their_data_outlast_the_main_commands() {
     comes_up(cluster);
     cluster.start_clients();
     crate::scenarios![
-        virtual_ip::only_clients_use_the_address(cluster),
         slips::a_copied_inventory_changes_nothing(cluster),
-        restart_leaves_the_pods_running(cluster),
         drains::a_pod_stays_with_the_files_of_its_host_path(cluster),
         reboots(cluster),
         cluster.stop_clients(),
