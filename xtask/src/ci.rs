@@ -10,7 +10,6 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use xshell::{Shell, cmd};
 
-use crate::compile::Compilation;
 use crate::process::{self, Job, step};
 use crate::test::Selection;
 use crate::{book, check, dist, lint, test, tools, workspace};
@@ -72,7 +71,9 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
 fn build_with_clippy(sh: &Shell, targets: &[&str]) -> Result<()> {
     let sysroot = cmd!(sh, "rustc --print sysroot").read()?;
     sh.set_var("RUSTC_WORKSPACE_WRAPPER", Path::new(&sysroot).join("bin/clippy-driver"));
-    Compilation::build(sh, targets).map(drop)
+    // Building xtask here would replace the running executable.
+    let build = cmd!(sh, "cargo build {targets...} --workspace --exclude xtask --locked");
+    Ok(build.env("CARGO_BUILD_WARNINGS", "deny").run()?)
 }
 
 /// Lints and tests this crate, which the main build leaves out.

@@ -1,4 +1,4 @@
-//! Compiles the workspace and records the artifacts, so that later steps can reuse them.
+//! Type-checks the workspace and records the artifacts, from which the check of the archives starts.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -22,19 +22,11 @@ pub(crate) struct Compilation {
 impl Compilation {
     /// Type-checks the libraries.
     pub(crate) fn check_libraries(sh: &Shell) -> Result<Self> {
-        Self::run(sh, &["check", "--lib"])
-    }
-
-    /// Builds the targets that the flags `targets` select. A warning is an error.
-    pub(crate) fn build(sh: &Shell, targets: &[&str]) -> Result<Self> {
-        Self::run(sh, &[&["build"], targets].concat())
-    }
-
-    fn run(sh: &Shell, args: &[&str]) -> Result<Self> {
-        // Building xtask here would replace the running executable.
-        let cargo =
-            cmd!(sh, "cargo {args...} --workspace --exclude xtask --locked --message-format json")
-                .env("CARGO_BUILD_WARNINGS", "deny");
+        let cargo = cmd!(
+            sh,
+            "cargo check --lib --workspace --exclude xtask --locked --message-format json"
+        )
+        .env("CARGO_BUILD_WARNINGS", "deny");
         eprintln!("$ {cargo}");
         let mut child = Command::from(cargo).stdout(Stdio::piped()).spawn()?;
         let mut messages = Vec::new();

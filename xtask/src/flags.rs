@@ -82,7 +82,7 @@ xflags::xflags! {
             optional --program path: PathBuf
         }
 
-        /// Run everything that CI runs. Needs root.
+        /// Run the pipeline of `.ci/run`. Needs root.
         cmd ci {}
 
         /// Lint the doc comments.
