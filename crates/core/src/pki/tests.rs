@@ -164,6 +164,40 @@ fn tls_configurations_can_be_built_from_the_tree() {
     assert!(tls::client("not pem", None, &[]).is_err());
 }
 
+fn handshake(
+    client: &Arc<rustls::ClientConfig>,
+    server: &Arc<rustls::ServerConfig>,
+) -> rustls::ClientConnection {
+    let name = "server1".try_into().unwrap();
+    let mut client = rustls::ClientConnection::new(Arc::clone(client), name).unwrap();
+    let mut server = rustls::ServerConnection::new(Arc::clone(server)).unwrap();
+    let mut bytes = Vec::new();
+    while client.is_handshaking() {
+        client.write_tls(&mut bytes).unwrap();
+        server.read_tls(&mut bytes.as_slice()).unwrap();
+        server.process_new_packets().unwrap();
+        bytes.clear();
+        server.write_tls(&mut bytes).unwrap();
+        client.read_tls(&mut bytes.as_slice()).unwrap();
+        client.process_new_packets().unwrap();
+        bytes.clear();
+    }
+    client
+}
+
+#[test]
+fn keys_are_exchanged_on_the_cheapest_curve() {
+    let directory = tempfile::tempdir().unwrap();
+    let tree = TlsDirectory::new(directory.path());
+    let authorities = tree.create_authorities().unwrap();
+    let serving = tree.leaves(&authorities, &owner()).unwrap().serving;
+    let auth = tls::ClientAuth::Optional;
+    let server = tls::server(&serving, authorities.client.certificate(), auth, &[]).unwrap();
+    let client = tls::client(authorities.server.certificate(), None, &[]).unwrap();
+    let group = handshake(&client, &server).negotiated_key_exchange_group().unwrap();
+    assert_eq!(group.name(), rustls::NamedGroup::X25519);
+}
+
 #[test]
 fn existing_config_presents_a_replaced_certificate() {
     let directory = tempfile::tempdir().unwrap();
@@ -180,21 +214,7 @@ fn existing_config_presents_a_replaced_certificate() {
     let server = tls::server_with_reloadable_cert(Arc::clone(&presented), ca, auth, &[]).unwrap();
     let client = tls::client(authorities.server.certificate(), None, &[]).unwrap();
     let seen = |server: &Arc<rustls::ServerConfig>| {
-        let name = "server1".try_into().unwrap();
-        let mut client = rustls::ClientConnection::new(Arc::clone(&client), name).unwrap();
-        let mut server = rustls::ServerConnection::new(Arc::clone(server)).unwrap();
-        let mut bytes = Vec::new();
-        while client.is_handshaking() {
-            client.write_tls(&mut bytes).unwrap();
-            server.read_tls(&mut bytes.as_slice()).unwrap();
-            server.process_new_packets().unwrap();
-            bytes.clear();
-            server.write_tls(&mut bytes).unwrap();
-            client.read_tls(&mut bytes.as_slice()).unwrap();
-            client.process_new_packets().unwrap();
-            bytes.clear();
-        }
-        client.peer_certificates().unwrap()[0].to_vec()
+        handshake(&client, server).peer_certificates().unwrap()[0].to_vec()
     };
     let der = |pem: &str| tls::certificates(pem).unwrap()[0].to_vec();
     assert_eq!(seen(&server), der(&first.serving.certificate));

@@ -6,6 +6,7 @@ use arc_swap::ArcSwap;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::kx_group;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
@@ -207,7 +208,9 @@ pub fn client_without_trust() -> Result<Arc<ClientConfig>, PkiError> {
 /// Returns the cryptography of all TLS connections.
 #[expect(deprecated, reason = "docs/dependencies.md says why ring stays")]
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    // The default prefers P-384, whose key exchange costs more than the rest of a handshake.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    Arc::new(CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() })
 }
 
 fn certified_key(pair: &KeyPairPem) -> Result<CertifiedKey, PkiError> {
