@@ -97,10 +97,11 @@ pub async fn store_hash(data_dir: &str, revision: i64) -> HostResult<(i64, u32)>
 }
 
 async fn fetch_view(node: &K3sNode) -> Result<ClusterView, String> {
+    let client = &client(node);
     let nodes = if node.is_server {
-        all_nodes(node).await
+        all_nodes(client).await
     } else {
-        api_get(node, &format!("/api/v1/nodes/{}", node.name))
+        api_get(client, &format!("/api/v1/nodes/{}", node.name))
             .await
             .map(|node_object| vec![node_object])
     };
@@ -119,7 +120,7 @@ async fn fetch_view(node: &K3sNode) -> Result<ClusterView, String> {
     };
     if let Some(start) = responses.kubelet_start
         && view::omits_first_report(&responses.nodes, &node.name)
-        && let Ok(lease) = api_get(node, &format!("{NODE_LEASES}/{}", node.name)).await
+        && let Ok(lease) = api_get(client, &format!("{NODE_LEASES}/{}", node.name)).await
         && view::has_checked_status(&lease, start)
     {
         responses.kubelet_start = None;
@@ -128,7 +129,7 @@ async fn fetch_view(node: &K3sNode) -> Result<ClusterView, String> {
         // K3s releases before 2022 deny this endpoint to administrators, so fall back to the store.
         // Node annotations are no alternative: they also list members that existed only in a
         // snapshot.
-        responses.members = match api_get(node, "/db/info").await {
+        responses.members = match api_get(client, "/db/info").await {
             Ok(info) => Some(info),
             Err(_) => store::members(&node.data_dir).await.ok(),
         };
@@ -168,12 +169,12 @@ fn is_recent(unix_s: u64) -> bool {
     then.elapsed().is_ok_and(|since| since < REPORT_INTERVAL)
 }
 
-async fn all_nodes(node: &K3sNode) -> Result<Vec<Json>, String> {
+async fn all_nodes(client: &Client) -> Result<Vec<Json>, String> {
     let mut nodes = Vec::new();
     let mut continue_param = String::new();
     loop {
         let mut page =
-            api_get(node, &format!("/api/v1/nodes?limit={PAGE_SIZE}{continue_param}")).await?;
+            api_get(client, &format!("/api/v1/nodes?limit={PAGE_SIZE}{continue_param}")).await?;
         if let Some(items) = page.get_mut("items").and_then(Json::as_array_mut) {
             nodes.append(items);
         }
@@ -191,8 +192,8 @@ fn client(node: &K3sNode) -> Client {
 }
 
 /// Sends a GET request to the API server on this host.
-async fn api_get(node: &K3sNode, path: &str) -> Result<Json, String> {
-    client(node).get(path).await.map_err(|error| error.to_string())
+async fn api_get(client: &Client, path: &str) -> Result<Json, String> {
+    client.get(path).await.map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub async fn remove(node: &K3sNode, member: &str) -> HostResult<()> {
 }
 
 async fn remove_member_and_node(node: &K3sNode, member: &str) -> Result<(), String> {
-    let (members, nodes) = (fetch_view(node).await?.members, all_nodes(node).await?);
+    let (members, nodes) = (fetch_view(node).await?.members, all_nodes(&client(node)).await?);
     let is_running = members.iter().any(|other| other.id == member && other.healthy);
     let direct_removal = remove_from_store(node, member, &members).await;
     // Deleting the node that used to own this member would remove that node's current member.
@@ -115,7 +115,7 @@ where
 
 /// Returns the ID of the member named `member`, or `None` if there is no such member.
 async fn find_member_id(node: &K3sNode, member: &str) -> Result<Option<u64>, String> {
-    let Ok(info) = api_get(node, "/db/info").await else {
+    let Ok(info) = api_get(&client(node), "/db/info").await else {
         // Old K3s releases do not serve this endpoint, so query the store.
         return store::member_id(&node.data_dir, member).await;
     };

@@ -17,7 +17,7 @@ use k3sup_rs_protocol::k3s::installed::K3sInstallation;
 use k3sup_rs_protocol::layout::K3sNode;
 use serde_json::Value as Json;
 
-use crate::host::api_get;
+use crate::host::{api_get, client};
 
 const CONFIG_SECRET: &str = "etcd-s3-config-secret";
 const ENDPOINT_CA: &str = "etcd-s3-endpoint-ca";
@@ -157,7 +157,7 @@ async fn object(node: &K3sNode, kind: &str, name: &str) -> Result<Json, String> 
     let describe_error =
         |reason: String| format!("cannot read the S3 settings in the {kind} {name}: {reason}");
     let (resource, name) = (kind.to_lowercase(), k3sup_rs_kube::escape(name));
-    api_get(node, &format!("/api/v1/namespaces/kube-system/{resource}s/{name}"))
+    api_get(&client(node), &format!("/api/v1/namespaces/kube-system/{resource}s/{name}"))
         .await
         .map_err(describe_error)
 }
