@@ -71,8 +71,10 @@ fn only_reviewed_plans_are_applied_and_revoked_access_never_returns() {
 
 fn each_role_has_its_limits(lab: &Lab) {
     assert!(!std::fs::read_to_string(lab.dir.path().join("cleo")).unwrap().contains("client-key"));
-    allowed(lab, "cleo", "get nodes,configmaps -A");
-    allowed(lab, "ben", "get secret login");
+    // The controller manager fills `view` and `edit`. Without a kubelet, `up` does not wait for it.
+    for (name, line) in [("cleo", "get nodes,configmaps -A"), ("ben", "get secret login")] {
+        wait_for(line, || kubectl_as(lab, name, line).status.success().then_some(()));
+    }
     assert!(allowed(lab, "prometheus", "get --raw /metrics").contains("apiserver_"));
     assert!(allowed(lab, "prometheus", "get --raw /metrics/etcd").contains("etcd_server_"));
     for (name, line) in [
