@@ -200,7 +200,7 @@ fn the_built_in_node_needs_no_state_on_the_control_node() {
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn k3s_needs_no_state_on_the_control_node() {
     let lab = k3s::lab(1, 1, "");
-    k3s::issue_certificates(&lab);
+    k3s::provide_ca(&lab);
     set_state(&lab, &[("token", "of-another-cluster")]);
     lab.up(&[]);
     assert_ne!(stored_password(&lab), "of-another-cluster");

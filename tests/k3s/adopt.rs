@@ -314,7 +314,7 @@ fn an_adopted_server_does_not_start_without_its_data() {
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_cluster_of_k3s_ansible() {
     let others = ThirdPartyCluster::new(3, 2);
-    crate::support::k3s::issue_certificates(&others.lab);
+    crate::support::k3s::provide_ca(&others.lab);
     std::fs::write(others.lab.host_dir("server3").join("fake-k3s-unlabelled"), "").unwrap();
     let address = others.lab.server_address(1);
     let config = |more: &str| format!("{more}tls-san: {address}\ntoken: s3cret!\n");

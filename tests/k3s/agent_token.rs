@@ -25,7 +25,7 @@ fn assert_survives_a_reboot(lab: &Lab) {
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn an_agent_token_is_added_changed_and_removed() {
     let lab = k3s::lab(3, 1, "");
-    k3s::issue_certificates(&lab);
+    k3s::provide_ca(&lab);
     lab.up(&[]);
     let server_token = cluster(&lab)["password"].as_str().unwrap().to_owned();
     let derived = read(&lab, "server1", "etc/rancher/k3s/agent-token").trim().to_owned();

@@ -26,7 +26,7 @@ fn with_s3(s3: &MockS3, more: &str) -> String {
 fn a_new_cluster_has_an_agent_token_encrypted_secrets_and_its_own_folder() {
     let s3 = MockS3::start(Quirks::default());
     let lab = k3s::lab(1, 1, &with_s3(&s3, ""));
-    k3s::issue_certificates(&lab);
+    k3s::provide_ca(&lab);
     lab.up(&[]);
     assert!(read(&lab, "server1", CONFIG).contains("secrets-encryption: true"));
     assert!(!read(&lab, "server1", &format!("{CONFIG}.d/bootstrap.yaml")).contains("cluster-init"));
@@ -50,7 +50,7 @@ fn an_existing_cluster_keeps_its_settings_until_the_advice_of_doctor_is_followed
     let s3 = MockS3::start(Quirks::default());
     let earlier = with_s3(&s3, ", folder: ''") + "    config: {secrets-encryption: false}\n";
     let lab = k3s::lab(1, 1, &earlier);
-    k3s::issue_certificates(&lab);
+    k3s::provide_ca(&lab);
     lab.up(&[]);
     // These are the files of d91cf300.
     let config = read(&lab, "server1", CONFIG);

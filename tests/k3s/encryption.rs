@@ -14,7 +14,7 @@ const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 /// Returns a running lab of three servers with this K3s version and encrypted Secrets.
 fn encrypted_cluster(version: &str) -> Lab {
     let lab = k3s::lab_of_version(version, 3, 0, ENCRYPTED);
-    k3s::issue_certificates(&lab);
+    k3s::provide_ca(&lab);
     lab.up(&[]);
     lab
 }
@@ -87,7 +87,7 @@ fn enable_keeps_the_configuration_of_an_adopted_cluster() {
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn commands_find_an_adopted_server_with_its_own_data_directory_port_and_bind_address() {
     let others = ThirdPartyCluster::new(1, 0);
-    k3s::issue_certificates(&others.lab);
+    k3s::provide_ca(&others.lab);
     let data_dir = others.lab.host_dir("server1").join("srv/k3s");
     let flags = [
         "--cluster-init",

@@ -18,7 +18,7 @@ fn a_new_cgroup_v1_host_is_refused_before_anything_is_installed() {
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_kubeconfig_for_an_uncertified_address_names_a_certified_one() {
-    let lab = super::verify::lab(1, 0);
+    let lab = k3s::lab(1, 0, "");
     lab.add_vars("    tls_san: [api.example.com]\n");
     lab.up(&[]);
     for (more, expected) in [

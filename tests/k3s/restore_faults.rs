@@ -54,7 +54,7 @@ fn files(lab: &Lab) -> BTreeMap<PathBuf, Vec<u8>> {
 /// Returns an adopted cluster with a snapshot, and an object that is newer than the snapshot.
 fn adopted_cluster() -> ThirdPartyCluster {
     let others = ThirdPartyCluster::new(3, 1);
-    k3s::issue_certificates(&others.lab);
+    k3s::provide_ca(&others.lab);
     install_as_k3s_ansible(&others);
     others.adopt_with_fake();
     create(&others.lab, "saved");
@@ -232,7 +232,7 @@ fn a_restore_goes_across_a_ca_rotation() {
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_restore_goes_across_enabling_and_rotating_encryption() {
     let lab = k3s::lab(3, 0, "    config: {secrets-encryption: false}\n");
-    k3s::issue_certificates(&lab);
+    k3s::provide_ca(&lab);
     let keys = || {
         let read = |host| {
             std::fs::read_to_string(server_dir(&lab, host).join("cred/encryption-config.json"))

@@ -72,7 +72,7 @@ fn run(shape: Shape) {
     if shape == Shape::ExternalDatastore {
         lab.add_vars("    datastore_endpoint: postgres://k3s@db.example.com/k3s\n");
     }
-    k3s::issue_certificates(&lab);
+    k3s::provide_ca(&lab);
     k3s_shapes::run(&mut FakeCluster { lab, shape });
 }
 

@@ -22,7 +22,7 @@ const KILLED_AFTER: [usize; 4] = [1, 2, 2, 4];
 /// Returns a lab with an agent and three servers that serve HTTPS.
 fn lab(vars: &str) -> Lab {
     let lab = k3s::lab(3, 1, vars);
-    k3s::issue_certificates(&lab);
+    k3s::provide_ca(&lab);
     lab
 }
 
@@ -255,7 +255,7 @@ fn new_cas_reach_all_nodes_and_their_tokens_also_when_it_is_killed() {
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn agents_restart_between_their_hooks_and_in_their_batches() {
     let lab = k3s::lab(1, 2, "    agent_batch: 2\n");
-    k3s::issue_certificates(&lab);
+    k3s::provide_ca(&lab);
     lab.up(&[]);
     // A running node does not miss this file until it restarts.
     std::fs::remove_file(lab.host_dir("agent1").join("etc/rancher/node/password")).unwrap();

@@ -60,8 +60,7 @@ fn up_fails_until_a_pod_can_start_on_every_new_node() {
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_stuck_pod_fails_up_only_if_the_node_is_at_fault() {
-    // This K3s has an API server, so these probes go over HTTPS and the others through kubectl.
-    let lab = crate::k3s::verify::lab(1, 1);
+    let lab = lab(1, 1, "");
     lab.up(&[]);
     std::fs::write(lab.host_dir("agent1").join("fake-k3s-stuck-pod"), "").unwrap();
     assert!(lab.up(&[]).contains("nothing to change"));
@@ -78,8 +77,21 @@ fn a_stuck_pod_fails_up_only_if_the_node_is_at_fault() {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
+fn kubectl_sends_the_requests_if_only_it_can_read_the_credentials() {
+    let lab = lab(1, 0, "");
+    std::fs::create_dir_all(lab.host_dir("server1")).unwrap();
+    std::fs::write(lab.host_dir("server1").join("fake-k3s-opaque-key"), "").unwrap();
+    let calls = beside(&lab, "fake-k3s-calls");
+    std::fs::write(&calls, "").unwrap();
+    assert!(lab.up(&[]).contains("The cluster is up"));
+    assert_eq!(probed(&lab), ["server1"]);
+    assert!(std::fs::read_to_string(&calls).unwrap().contains("create --raw"));
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_run_with_nothing_to_change_starts_no_k3s_and_takes_few_round_trips() {
-    let lab = crate::k3s::verify::lab(3, 1);
+    let lab = lab(3, 1, "");
     lab.up(&[]);
     let calls = beside(&lab, "fake-k3s-calls");
     std::fs::write(&calls, "").unwrap();

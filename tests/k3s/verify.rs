@@ -3,39 +3,12 @@
 
 use std::process::Stdio;
 
-use k3sup_rs_core::pki::{Authority, CertificatePurpose, KeyPairPem, LeafSpec};
 use rustix::process::{Pid, Signal};
 use serde_json::Value as Json;
 
 use crate::support::drill::{verdict, whole};
-use crate::support::k3s::{self, Release, beside};
+use crate::support::k3s::{self, beside};
 use crate::support::{Lab, shown, unchanged_hosts, wait_for};
-
-/// Returns a lab whose K3s has an API server.
-pub(crate) fn lab(servers: usize, agents: usize) -> Lab {
-    let lab = k3s::lab(servers, agents, "");
-    let tls = lab.dir.path().join("tls");
-    std::fs::create_dir(&tls).unwrap();
-    let authority = Authority::create("k3s-server-ca").unwrap();
-    let issue = |name: &str, sans: Vec<String>, purpose| {
-        let organization = Some("system:masters".to_owned());
-        authority
-            .issue(&LeafSpec { common_name: name.to_owned(), organization, sans, purpose })
-            .unwrap()
-    };
-    let keep = |name: &str, pair: &KeyPairPem| {
-        std::fs::write(tls.join(format!("{name}.crt")), &pair.certificate).unwrap();
-        std::fs::write(tls.join(format!("{name}.key")), pair.key.expose()).unwrap();
-    };
-    std::fs::write(tls.join("ca.crt"), authority.certificate()).unwrap();
-    let addresses = (1..=servers).map(|number| lab.server_address(number));
-    let addresses = addresses.chain(["kubernetes".to_owned()]);
-    keep("server", &issue("k3s", addresses.collect(), CertificatePurpose::Server));
-    keep("client", &issue("system:admin", Vec::new(), CertificatePurpose::Client));
-    let with_api = Release { tls: Some(&tls), ..Release::of(k3s::VERSION) };
-    lab.replace_in_inventory(k3s::fake(), &with_api.write(&lab.dir.path().join("fake-k3s")));
-    lab
-}
 
 /// Returns the number of drill objects, or `None` if their namespace is deleted or terminating.
 fn objects(lab: &Lab) -> Option<usize> {
@@ -47,7 +20,7 @@ fn objects(lab: &Lab) -> Option<usize> {
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn the_drill_writes_as_users_do_and_sees_a_lost_object() {
-    let lab = lab(3, 0);
+    let lab = k3s::lab(3, 0, "");
     lab.up(&[]);
     // Long enough for a few hundred objects, even on a slow machine.
     let args = ["verify", "-i", lab.inventory_path(), "--seconds", "3"];
@@ -116,7 +89,7 @@ fn the_drill_writes_as_users_do_and_sees_a_lost_object() {
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn the_drill_refuses_an_external_datastore() {
-    let lab = lab(1, 0);
+    let lab = k3s::lab(1, 0, "");
     lab.add_vars("    datastore_endpoint: postgres://k3s@db.example.com:5432/k3s\n");
     lab.up(&[]);
     let refused = lab.run(["verify", "-i", lab.inventory_path()]);

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::LazyLock;
 use std::time::UNIX_EPOCH;
 
-use k3sup_rs_core::pki::{Authority, CertificatePurpose, LeafSpec};
+use k3sup_rs_core::pki::Authority;
 use serde_json::Value;
 
 use super::{Lab, prerequisites, wait_for};
@@ -18,16 +18,14 @@ pub const VERSION: &str = "v1.36.3+k3s1";
 #[derive(Clone, Copy)]
 pub struct Release<'a> {
     pub version: &'a str,
-    /// A directory of certificates. If set, the fake runs an API server.
-    pub tls: Option<&'a Path>,
     /// Whether the fake exits after starting its etcd.
     pub broken: bool,
 }
 
 impl<'a> Release<'a> {
-    /// Returns a working release without an API server.
+    /// Returns a working release.
     pub fn of(version: &'a str) -> Self {
-        Self { version, tls: None, broken: false }
+        Self { version, broken: false }
     }
 
     /// Writes the binary to `path` and returns that path. The write is atomic, because other tests
@@ -36,11 +34,10 @@ impl<'a> Release<'a> {
         prerequisites::file("/usr/bin/python3");
         let python = |text: &str| Value::from(text).to_string();
         let home = python(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/k3s"));
-        let tls = self.tls.map_or("None".to_owned(), |tls| python(&tls.to_string_lossy()));
         let (version, broken) = (python(self.version), if self.broken { "True" } else { "False" });
         let text = format!(
             "#!/usr/bin/python3 -SE\nimport sys\nsys.path[0] = {home}\nfrom fake_k3s import main, release\n\
-             release.VERSION, release.TLS, release.BROKEN = {version}, {tls}, {broken}\nmain()\n"
+             release.VERSION, release.BROKEN = {version}, {broken}\nmain()\n"
         );
         let name = path.to_str().expect("UTF-8").to_owned();
         if std::fs::read_to_string(path).is_ok_and(|existing| existing == text) {
@@ -138,24 +135,13 @@ pub fn wait_for_kubelets(lab: &Lab) {
     });
 }
 
-/// Issues certificates for three servers, so that their fakes serve HTTPS. Call it before they
-/// start.
-pub fn issue_certificates(lab: &Lab) {
+/// Gives the lab's cluster a CA with a key, so that the product trusts the supervisors and can
+/// rotate it. Call it before the servers start.
+pub fn provide_ca(lab: &Lab) {
     let authority = Authority::create("fake-k3s").expect("a CA");
-    let leaf = LeafSpec {
-        common_name: "k3s".to_owned(),
-        organization: None,
-        sans: (1..=3).map(|number| lab.server_address(number)).collect(),
-        purpose: CertificatePurpose::Server,
-    };
-    let pair = authority.issue(&leaf).expect("a certificate");
     std::fs::create_dir_all(beside(lab, "")).expect("a directory");
-    for (name, text) in [
-        ("ca", authority.certificate()),
-        ("ca-key", authority.pair().key.expose()),
-        ("crt", &pair.certificate),
-        ("key", pair.key.expose()),
-    ] {
+    for (name, text) in [("ca", authority.certificate()), ("ca-key", authority.pair().key.expose())]
+    {
         std::fs::write(beside(lab, &format!("fake-k3s.{name}")), text).expect("a file");
     }
 }

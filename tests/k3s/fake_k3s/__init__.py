@@ -1,10 +1,9 @@
 """A fake K3s for tests on lab hosts: its commands, files, log lines and failures.
 
-A node is up while its process runs. tests/support/k3s.rs writes the launcher that hosts execute. One run calls
-`kubectl` hundreds of times, so each command's module is imported only when that command is called.
+A node is up while its process runs. tests/support/k3s.rs writes the launcher that hosts execute. One run starts
+it many times, so each command's module is imported only when that command is called.
 """
 
-import gc
 import os
 import sys
 
@@ -53,14 +52,9 @@ def main() -> None:
     elif command in ("server", "agent"):
         run_node(command, args)
     elif command == "kubectl":
-        # Collecting garbage and shutting the interpreter down would take longer than the command.
-        gc.disable()
         from .kubectl import kubectl
 
-        assert not {"json", "re", "ssl", "typing"} & sys.modules.keys(), "a slow import would double the time of the tests"
         kubectl(args)
-        sys.stdout.flush()
-        os._exit(0)
     elif command == "etcd-snapshot":
         from .etcd_snapshot import etcd_snapshot
 

@@ -6,7 +6,7 @@ import os
 ROOT = os.environ.get("K3SUP_LAB_ROOT", "")
 # The directory that holds all hosts of the lab.
 LAB = os.path.dirname(ROOT)
-# The prefix of the files that let servers answer over HTTPS: `.ca`, `.ca-key`, and the servers' `.crt` and `.key`.
+# The prefix of the files of a CA that a test provides: `.ca` and `.ca-key`.
 CERTIFICATES = os.path.join(LAB, "fake-k3s")
 DEFAULT_DATA_DIR = ROOT + "/var/lib/rancher/k3s"
 

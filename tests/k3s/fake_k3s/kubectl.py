@@ -7,7 +7,7 @@ from .bootstrap import own_cluster
 from .etcd import grow_logs
 from .files import DEFAULT_DATA_DIR, ROOT, read, write
 from .resources import refresh_nodes, respond, respond_about_node, respond_about_secret
-from .state import State, alive, local_data_dir, local_nodes, quorum
+from .state import State, has_api, local_data_dir, local_nodes, quorum
 from .stdlib import from_json, to_json
 
 
@@ -26,8 +26,7 @@ def kubectl(args: list[str]) -> None:
             cluster = own_cluster(state, local_data_dir(state, base))
             mine = local_nodes(state)
             pid = bool(mine)
-        apis = [node for node in cluster["nodes"] if alive(state, node) and node not in state.get("no_api", [])] if cluster else []
-        silent = "/db/info" not in args and pid is not None and not apis
+        silent = "/db/info" not in args and pid is not None and not (cluster and has_api(state, cluster))
         if cluster is None or pid is False or silent or (cluster["members"] and not quorum(state, cluster)):
             print("The connection to the server 127.0.0.1:6443 was refused - did you specify the right host or port?", file=sys.stderr)
             sys.exit(1)

@@ -4,10 +4,8 @@ import os
 
 from .files import ROOT, read
 
-# The launcher written by tests/support/k3s.rs sets these three. Read them as `release.NAME`.
+# The launcher written by tests/support/k3s.rs sets these two. Read them as `release.NAME`.
 VERSION: str = ""
-# A directory with the certificates of the API server and its client, for tests that use the API.
-TLS: str | None = None
 # Whether a node exits after it has started etcd.
 BROKEN: bool = False
 

@@ -1,17 +1,18 @@
 """`k3s server`."""
 
-import binascii
 import os
 import time
 
-from . import release
+from . import api, https, supervisor
 from .bootstrap import CRITICAL, ca_hash, check_token, found, join, own_cluster, password_of
+from .credentials import credentials, kubeconfig
 from .etcd import add_member, from_shelf, start_etcd
-from .files import CERTIFICATES, read, write
+from .files import read, write
 from .kine import serve_datastore
 from .log import fatal, log
 from .nodes import register
 from .reconcile import agent_password, reconcile, write_passwords
+from .resources import Response
 from .secrets_encrypt import take_keys
 from .service import come_up, listen, live
 from .settings import token_of
@@ -90,32 +91,20 @@ def server(config: Json) -> None:
         write(f"{data_dir}/server/token", f"K10{ca_hash(data_dir)}::server:{cluster['password']}\n")
         state["alive"][name] = os.getpid()
         state["no_api"] = [node for node in state.get("no_api", []) if node != name] + [name] * bool(config.get("disable-apiserver"))
-        write(f"{data_dir}/agent/kubelet.kubeconfig", to_json({"cluster": hash_}))
+        # Lab hosts share 127.0.0.1, which a real K3s names here.
+        url, files = f"https://{config['node-ip']}:6443", credentials(config["node-ip"])
+        write(f"{data_dir}/agent/kubelet.kubeconfig", to_json({"cluster": hash_, **kubeconfig(url, files, is_inline=False)}))
         # A server's own password is compared with its own file; a mismatch with the cluster's copy is only a warning.
         if not register(cluster, config, "server", member and member["name"]):
             log("warning", f"error ensuring node password secret for pre-validated node '{name}': hash does not match")
-    data = lambda name: binascii.b2a_base64(read(f"{release.TLS}/{name}").encode(), newline=False).decode()
-    user = {"client-certificate-data": data("client.crt"), "client-key-data": data("client.key")} if release.TLS else {"client-key-data": "U0VDUkVU"}
-    kubeconfig = {
-        "apiVersion": "v1", "kind": "Config", "current-context": "default",
-        "clusters": [{"name": "default", "cluster": {"server": f"https://{config['node-ip'] if release.TLS else '127.0.0.1'}:6443", "certificate-authority-data": data("ca.crt") if release.TLS else "Q0E="}}],
-        "contexts": [{"name": "default", "context": {"cluster": "default", "user": "default"}}],
-        "users": [{"name": "default", "user": user}],
-    }
-    write(config["write-kubeconfig"], to_json(kubeconfig))
-    ports = [2379] if member else []
-    # Importing an HTTPS server takes longer than the rest of the start.
-    if release.TLS:
-        from .api import serve_api
+    write(config["write-kubeconfig"], to_json(kubeconfig(url, files, is_inline=True)))
+    known = password_of(token) if token else cluster["password"]
 
-        serve_api((config["node-ip"], 6443), hash_)
-    elif os.path.exists(CERTIFICATES + ".key"):
-        from .supervisor import supervise
+    def answer(request: https.Request) -> Response | None:
+        return supervisor.answer(request, config, known) if request.url.startswith("/v1-k3s/") else api.answer(request, hash_)
 
-        supervise(config, password_of(token) if token else cluster["password"])
-    else:
-        ports.append(6443)
-    listen(config["node-ip"], ports)
+    https.serve((config["node-ip"], 6443), files, answer)
+    listen(config["node-ip"], [2379] if member else [])
     if not config.get("disable-etcd"):
         serve_datastore(data_dir, hash_)
     # A server notifies systemd only when etcd has a quorum. Source: pkg/cli/server/server.go, run (v1.21 to v1.36).

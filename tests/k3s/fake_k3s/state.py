@@ -57,6 +57,11 @@ def local_data_dir(state: Json, default: str) -> str:
     return next((servers[node]["data_dir"] for node in local_nodes(state) if node in servers), default)
 
 
+def has_api(state: Json, cluster: Json) -> bool:
+    """Return whether a node is running that has not disabled its API server."""
+    return any(alive(state, node) and node not in state.get("no_api", []) for node in cluster["nodes"])
+
+
 def quorum(state: Json, cluster: Json) -> bool:
     """Return whether a majority of the voting etcd members is running."""
     voters = [member for member in cluster["members"] if not member["isLearner"]]

@@ -1,6 +1,6 @@
 """Replacements for the standard modules that are slow to import.
 
-A test calls `kubectl` hundreds of times, and importing `hashlib`, `json`, `re` and `typing` would take two thirds of each
+A test starts the fake many times, and importing `hashlib`, `json`, `re` and `typing` would take two thirds of each
 call. These functions use the C parts of those modules directly.
 """
 
