@@ -14,14 +14,6 @@ use crate::process::{self, Job, step};
 use crate::test::Selection;
 use crate::{book, check, dist, lint, test, tools, workspace};
 
-/// Lets a new checkout reuse the cached build of an unchanged crate, although all its files are newer.
-/// Cargo's option is unstable, so releases are built without it.
-const FRESHNESS_BY_CONTENT: [(&str, &str); 3] = [
-    ("RUSTC_BOOTSTRAP", "1"),
-    ("CARGO_UNSTABLE_CHECKSUM_FRESHNESS", "true"),
-    ("CARGO_BUILD_FINGERPRINT", "content"),
-];
-
 /// Runs every check, and all but the longest tests.
 pub(crate) fn run(sh: &Shell) -> Result<()> {
     ensure!(process::is_root(sh)?, "CI needs root, to install packages and to boot test hosts");
@@ -41,8 +33,7 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
     // Another architecture would compile everything once more, so it has its own job in the workflow.
     let arch = std::env::consts::ARCH;
     // Its last crates use only one core, so it goes first, and the other builds fill the second.
-    let dist = cmd!(sh, "nice -n -5 {xtask} dist --quick {arch}").envs(FRESHNESS_BY_CONTENT);
-    let packages = Job::spawn(sh, "dist", dist)?;
+    let packages = Job::spawn(sh, "dist", cmd!(sh, "nice -n -5 {xtask} dist --quick {arch}"))?;
     // This build uses the time in which the tests with pods wait for Kubernetes.
     let release = Job::spawn(sh, "release", cmd!(sh, "nice -n 19 {xtask} tools last-release"))?;
 
