@@ -194,8 +194,9 @@ fn keys_are_exchanged_on_the_cheapest_curve() {
     let auth = tls::ClientAuth::Optional;
     let server = tls::server(&serving, authorities.client.certificate(), auth, &[]).unwrap();
     let client = tls::client(authorities.server.certificate(), None, &[]).unwrap();
-    let group = handshake(&client, &server).negotiated_key_exchange_group().unwrap();
-    assert_eq!(group.name(), rustls::NamedGroup::X25519);
+    let client = handshake(&client, &server);
+    assert_eq!(client.negotiated_key_exchange_group().unwrap().name(), rustls::NamedGroup::X25519);
+    assert_eq!(client.handshake_kind(), Some(rustls::HandshakeKind::Full), "an extra round trip");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, ServerConfig, SignatureScheme, SupportedProtocolVersion};
+use rustls::{ClientConfig, NamedGroup, ServerConfig, SignatureScheme, SupportedProtocolVersion};
 
 use super::policy::ServerPolicy;
 pub use super::trust::TrustRoots;
@@ -120,6 +120,9 @@ pub fn server_with_policy(
     policy: ServerPolicy,
 ) -> Result<Arc<ServerConfig>, PkiError> {
     let mut provider = Arc::unwrap_or_clone(provider());
+    // rustls would demand P-384 of every client that knows it, in an extra round trip. RFC 8446
+    // requires all of them to support P-256.
+    provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
     if let Some(suites) = &policy.cipher_suites {
         provider.cipher_suites.clone_from(suites);
     }
