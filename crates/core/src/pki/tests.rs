@@ -167,8 +167,9 @@ fn tls_configurations_can_be_built_from_the_tree() {
 fn handshake(
     client: &Arc<rustls::ClientConfig>,
     server: &Arc<rustls::ServerConfig>,
-) -> rustls::ClientConnection {
-    let name = "server1".try_into().unwrap();
+    name: &'static str,
+) -> Result<rustls::ClientConnection, rustls::Error> {
+    let name = name.try_into().unwrap();
     let mut client = rustls::ClientConnection::new(Arc::clone(client), name).unwrap();
     let mut server = rustls::ServerConnection::new(Arc::clone(server)).unwrap();
     let mut bytes = Vec::new();
@@ -179,10 +180,10 @@ fn handshake(
         bytes.clear();
         server.write_tls(&mut bytes).unwrap();
         client.read_tls(&mut bytes.as_slice()).unwrap();
-        client.process_new_packets().unwrap();
+        client.process_new_packets()?;
         bytes.clear();
     }
-    client
+    Ok(client)
 }
 
 #[test]
@@ -194,7 +195,7 @@ fn keys_are_exchanged_on_the_cheapest_curve() {
     let auth = tls::ClientAuth::Optional;
     let server = tls::server(&serving, authorities.client.certificate(), auth, &[]).unwrap();
     let client = tls::client(authorities.server.certificate(), None, &[]).unwrap();
-    let client = handshake(&client, &server);
+    let client = handshake(&client, &server, "server1").unwrap();
     assert_eq!(client.negotiated_key_exchange_group().unwrap().name(), rustls::NamedGroup::X25519);
     assert_eq!(client.handshake_kind(), Some(rustls::HandshakeKind::Full), "an extra round trip");
 }
@@ -215,7 +216,7 @@ fn existing_config_presents_a_replaced_certificate() {
     let server = tls::server_with_reloadable_cert(Arc::clone(&presented), ca, auth, &[]).unwrap();
     let client = tls::client(authorities.server.certificate(), None, &[]).unwrap();
     let seen = |server: &Arc<rustls::ServerConfig>| {
-        handshake(&client, server).peer_certificates().unwrap()[0].to_vec()
+        handshake(&client, server, "server1").unwrap().peer_certificates().unwrap()[0].to_vec()
     };
     let der = |pem: &str| tls::certificates(pem).unwrap()[0].to_vec();
     assert_eq!(seen(&server), der(&first.serving.certificate));
@@ -235,30 +236,20 @@ fn self_signed(name: &str, not_after: i32) -> KeyPairPem {
 
 #[test]
 fn pinned_self_signed_certificate_is_trusted() {
-    let handshake = |presented: &KeyPairPem, trusted: &str, name: &'static str| {
+    let connect = |presented: &KeyPairPem, trusted: &str, name: &'static str| {
         let presented = tls::ReloadableCert::new(presented).unwrap();
         let server =
             tls::server_with_versions(rustls::DEFAULT_VERSIONS, presented, None, &[]).unwrap();
         let client = tls::client(trusted, None, &[]).unwrap();
-        let name = name.try_into().unwrap();
-        let mut client = rustls::ClientConnection::new(client, name).unwrap();
-        let mut server = rustls::ServerConnection::new(server).unwrap();
-        let mut bytes = Vec::new();
-        client.write_tls(&mut bytes).unwrap();
-        server.read_tls(&mut bytes.as_slice()).unwrap();
-        server.process_new_packets().unwrap();
-        bytes.clear();
-        server.write_tls(&mut bytes).unwrap();
-        client.read_tls(&mut bytes.as_slice()).unwrap();
-        client.process_new_packets().map(drop).map_err(|error| error.to_string())
+        handshake(&client, &server, name).map(drop).map_err(|error| error.to_string())
     };
     let minio = self_signed("minio.lab", 2100);
-    assert_eq!(handshake(&minio, &minio.certificate, "minio.lab"), Ok(()));
-    let refused = handshake(&minio, &minio.certificate, "other.lab").unwrap_err();
+    assert_eq!(connect(&minio, &minio.certificate, "minio.lab"), Ok(()));
+    let refused = connect(&minio, &minio.certificate, "other.lab").unwrap_err();
     assert!(refused.contains("not valid for name"), "{refused}");
-    assert!(handshake(&minio, &self_signed("minio.lab", 2100).certificate, "minio.lab").is_err());
+    assert!(connect(&minio, &self_signed("minio.lab", 2100).certificate, "minio.lab").is_err());
     let old = self_signed("minio.lab", 2020);
-    let refused = handshake(&old, &old.certificate, "minio.lab").unwrap_err();
+    let refused = connect(&old, &old.certificate, "minio.lab").unwrap_err();
     assert!(refused.contains("xpired"), "{refused}");
 }
 
