@@ -44,15 +44,20 @@ impl Node {
         node
     }
 
-    /// Runs `script` in the node's directory, with the volume's path in `V`.
-    #[track_caller]
-    fn sh(&self, script: &str) -> String {
+    /// Prepares `script` to run in the node's directory, with the volume's path in `V`.
+    fn shell(&self, script: &str) -> Command {
         let mut command = Command::new("sh");
         command
             .args(["-ec", script])
             .current_dir(&self.home)
-            .env("V", self.home.path().join("my disk/data"));
-        let output = command.env("RESTIC_PASSWORD", "secret").output().unwrap();
+            .env("V", self.home.path().join("my disk/data"))
+            .env("RESTIC_PASSWORD", "secret");
+        command
+    }
+
+    #[track_caller]
+    fn sh(&self, script: &str) -> String {
+        let output = self.shell(script).output().unwrap();
         assert!(output.status.success(), "{script}: {}", shown(&output));
         String::from_utf8(output.stdout).unwrap()
     }
@@ -263,26 +268,34 @@ fn a_killed_backup_or_restore_can_be_repeated() {
 
 #[test]
 #[ignore = "needs restic and root: run `cargo xtask test`"]
-fn a_lock_is_removed_only_if_its_process_is_no_restic() {
+fn a_lock_is_removed_only_if_no_restic_holds_it() {
     let node = Node::new();
     // This command locks the repository exclusively, and then waits for its input.
     let lock = |launcher: &str| {
-        node.sh(&format!(
-            "rm -f input; mkfifo input
-            {launcher} ./restic -r repository --no-cache key passwd --new-password-file input >/dev/null 2>&1 &
-            until ls repository/locks | grep -qx '[0-9a-f]*'; do sleep 0.05; done; echo $!"
-        ))
+        let script = format!(
+            "exec {launcher} ./restic -r repository --no-cache key passwd --new-password-file input >/dev/null 2>&1"
+        );
+        node.sh("rm -f input; mkfifo input");
+        let child = node.shell(&script).spawn().unwrap();
+        node.sh("until ls repository/locks | grep -qx '[0-9a-f]*'; do sleep 0.05; done");
+        child
     };
-    // Its lock has the process ID 1, which is in use as IDs are after a reboot.
-    node.sh(&format!("kill -9 {}", lock("unshare --pid --kill-child")));
-    assert_eq!(node.back_up(false), "");
-    let running = lock("");
+    // The first lock has the process ID 1, which is in use as IDs are after a reboot.
+    // The process of the second stays a zombie during the backup.
+    for launcher in ["unshare --pid --kill-child", ""] {
+        let mut killed = lock(launcher);
+        killed.kill().unwrap();
+        assert_eq!(node.back_up(false), "", "{launcher}");
+        killed.wait().unwrap();
+    }
+    let mut running = lock("");
     let (opened, result) = std::thread::scope(|scope| {
         let opened = scope.spawn(|| node.open());
         let result = node.back_up(false);
         (opened.join().unwrap(), result)
     });
-    node.sh(&format!("kill -9 {running}"));
+    running.kill().unwrap();
+    running.wait().unwrap();
     assert_eq!(opened, "", "a lock must not keep a restored node from scheduling its backups");
     assert!(result.contains("already locked exclusively"), "{result}");
 }

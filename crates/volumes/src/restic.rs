@@ -89,9 +89,7 @@ impl Restic<'_> {
         let ids = self.read(&["list", "locks"]).await?;
         for id in ids.lines() {
             let lock: Json = serde_json::from_str(&self.read(&["cat", "lock", id]).await?).ok()?;
-            let program = std::fs::read_to_string(format!("/proc/{}/comm", number(&lock, "/pid")));
-            let is_held = program.is_ok_and(|name| name.contains("restic"));
-            if is_held || text(&lock, "/hostname") != host.trim() {
+            if runs_restic(number(&lock, "/pid")) || text(&lock, "/hostname") != host.trim() {
                 return Some(false);
             }
         }
@@ -166,6 +164,14 @@ impl Restic<'_> {
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         Ok(command)
     }
+}
+
+/// Returns whether the process `pid` is a restic, and has not exited. A killed one stays a zombie until
+/// its parent waits for it, and the first process of a container may never do that for an orphan.
+fn runs_restic(pid: u64) -> bool {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    stat.rsplit_once(") ")
+        .is_some_and(|(name, state)| name.contains("restic") && !state.starts_with('Z'))
 }
 
 /// Passes each line to `handle`, with its value as JSON or null.

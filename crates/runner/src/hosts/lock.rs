@@ -8,6 +8,7 @@ use k3sup_rs_core::advice::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_protocol::error::HostResult;
 use k3sup_rs_protocol::{Change, HostErrorKind, LockHolder, Read};
+use rustix::process::{Pid, test_kill_process};
 use sha2::{Digest, Sha256};
 
 use super::host::HostRun;
@@ -265,9 +266,14 @@ fn is_stale_local_lock(holder: &LockHolder) -> bool {
     else {
         return false;
     };
-    let pid = pid.parse().ok().and_then(rustix::process::Pid::from_raw);
-    let has_exited = |pid| rustix::process::test_kill_process(pid) == Err(rustix::io::Errno::SRCH);
+    let pid = pid.parse().ok().and_then(Pid::from_raw);
     pid_namespace_id().is_some_and(|current| current == namespace_id) && pid.is_some_and(has_exited)
+}
+
+/// A zombie still accepts signals, but has no arguments. `/proc` may hide the processes of other users.
+fn has_exited(pid: Pid) -> bool {
+    test_kill_process(pid) == Err(rustix::io::Errno::SRCH)
+        || std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.is_empty())
 }
 
 /// Returns an identifier for the scope in which PIDs are comparable: this kernel boot and PID
@@ -288,5 +294,28 @@ fn qualified_holder_id(id: &str) -> String {
     match pid_namespace_id() {
         Some(namespace_id) => format!("{id}@{namespace_id}"),
         None => id.to_owned(),
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use rustix::process::{WaitId, WaitIdOptions, waitid};
+
+    use super::*;
+
+    #[test]
+    fn a_local_lock_is_stale_as_soon_as_its_process_has_exited() {
+        let holder = |pid: u32| LockHolder {
+            id: qualified_holder_id("run"),
+            owner: format!("ada@laptop pid {pid}"),
+            ..LockHolder::default()
+        };
+        assert!(!is_stale_local_lock(&holder(std::process::id())));
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        let keep_zombie = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(Pid::from_child(&child)), keep_zombie).unwrap();
+        assert!(is_stale_local_lock(&holder(child.id())));
+        child.wait().unwrap();
+        assert!(is_stale_local_lock(&holder(child.id())));
     }
 }
