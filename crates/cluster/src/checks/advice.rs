@@ -45,7 +45,11 @@ pub(super) fn arrange(
         (stage, position)
     });
     for cause in causes.iter_mut().filter(|cause| cause.severity == Severity::Bad) {
-        cause.remedy.end_with_up();
+        // A refused login says nothing about the node, which may be healthy.
+        let host = cause.host().and_then(|name| cluster.host_of(name));
+        if !host.is_some_and(|host| host.refuses_login) {
+            cause.remedy.end_with_up();
+        }
     }
     for symptom in &mut symptoms {
         let Some(cause) = cause_of(cluster, symptom, &causes) else { continue };

@@ -85,6 +85,8 @@ pub struct HostObservation {
     pub lost: Option<String>,
     /// A hint for making the host reachable, if one is known.
     pub lost_hint: Option<String>,
+    /// Whether the unreachable host answers, but no session can be opened on it.
+    pub refuses_login: bool,
     /// The machine's facts.
     pub facts: Option<Facts>,
     /// The host's address in the cluster.

@@ -132,7 +132,7 @@ impl HostRun {
             return;
         }
         if self.lost_reason.take().is_some() {
-            self.lost_hint = None;
+            (self.lost_hint, self.refuses_login) = (None, false);
             self.log_out();
         }
         self.postpone_handlers();

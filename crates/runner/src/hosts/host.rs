@@ -57,6 +57,8 @@ pub struct HostRun {
     pub lost_reason: Option<String>,
     /// A suggested fix for the loss.
     pub lost_hint: Option<String>,
+    /// Whether the lost host answers, but no session can be opened on it.
+    pub refuses_login: bool,
     /// Whether the current step failed on this host.
     pub failed_current_step: bool,
     /// Whether the host was stopped because other hosts failed.
@@ -139,6 +141,7 @@ impl HostRun {
             is_out: false,
             lost_reason: None,
             lost_hint: None,
+            refuses_login: false,
             failed_current_step: false,
             stopped: false,
             ended_play: false,

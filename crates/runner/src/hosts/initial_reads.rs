@@ -114,6 +114,7 @@ pub fn mark_host_lost(
     host.lost_reason = Some(context.masker.mask(&error.to_string()));
     let is_lab = has_connection(&host.fleet.connection_vars(), "lab");
     host.lost_hint = recovery_advice(host.name(), is_lab, error, hint.as_deref());
+    host.refuses_login = !matches!(error, RemoteError::Unreachable { .. });
     // A host that responds but refuses privilege escalation has failed and is not unreachable.
     let is_become_error = matches!(error, RemoteError::Become { .. });
     if is_become_error {

@@ -133,6 +133,7 @@ pub(super) async fn survey(run: &mut Run<'_>, depths: &[SurveyDepth]) -> Cluster
         report_unknown(&run.context, host, results.host_state.take_passed_over());
         observed.lost.clone_from(&host.lost_reason);
         observed.lost_hint.clone_from(&host.lost_hint);
+        observed.refuses_login = host.refuses_login;
     }
     ClusterFacts {
         distribution: run.fleet.distribution,

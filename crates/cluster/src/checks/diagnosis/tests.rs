@@ -231,6 +231,19 @@ fn a_node_that_waits_for_a_disk_is_neither_replaced_nor_restored() {
 }
 
 #[test]
+fn a_refused_login_is_no_reason_for_up() {
+    let mut cluster = Cluster::new();
+    for index in 0..3 {
+        let host = cluster.crash(index, "");
+        (host.lost, host.disk, host.refuses_login) = (Some("refused".to_owned()), None, true);
+        host.lost_hint = Some("check the key".to_owned());
+    }
+    cluster.inspections.clear();
+    let advice: Vec<_> = cluster.problems().iter().map(|it| it.remedy.to_string()).collect();
+    assert_eq!(advice, ["check the key"; 4]);
+}
+
+#[test]
 fn no_data_is_discarded_without_evidence() {
     assert_diagnosis("s3: it cannot be reached", "up", |it| {
         it.crash(1, "").disk = None;
