@@ -18,6 +18,9 @@ const SMALL_FILE_BYTES: usize = 4096;
 /// The number of directories that hold the small files.
 const DIRECTORIES: usize = 30;
 
+/// Makes a first run hash its sources. They are then as old as users' files, whose hashes can be cached.
+const FORGET_HASHES: &str = "find . -type f -size +1M -exec touch -a {} ';' -exec sleep 3 ';'";
+
 pub fn run(table: &mut Table) {
     let site = boot();
     for factor in FACTORS {
@@ -40,7 +43,10 @@ fn compare(site: &Site, table: &mut Table, unit: &str, size: usize, files: &[(St
     }
     let (from, to) = (format!("{}/", source.display()), format!("{}/", fetched.display()));
     let copy = json!({"copy": {"src": from, "dest": "/srv/wide/"}});
-    let clear = || drop(site.on_all("rm -rf /srv/wide"));
+    let clear = || {
+        site.on_all("rm -rf /srv/wide");
+        Cost::of(Command::new("sh").args(["-c", FORGET_HASHES]).current_dir(&source));
+    };
     let rsync = site.rsync(&from, "HOST:/srv/wide/");
     alternate(site, table, (&format!("`copy`, {unit}"), size), &copy, &rsync, clear);
     let names: Vec<_> = files.iter().map(|(name, _)| name).collect();
@@ -50,6 +56,7 @@ fn compare(site: &Site, table: &mut Table, unit: &str, size: usize, files: &[(St
     let rsync = site.rsync("HOST:/srv/wide/", &to);
     alternate(site, table, (&format!("`fetch`, {unit}"), size), &fetch, &rsync, || {
         remove(&fetched);
+        site.on_all(&format!("cd /srv/wide; {FORGET_HASHES}"));
     });
     // These are the files that `fetch` has got from rsync's copy, in the last round.
     Cost::of(Command::new("diff").arg("-r").args([&source, &fetched]));

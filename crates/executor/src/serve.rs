@@ -122,7 +122,8 @@ impl Host {
                 .await
                 .map(|paths| ReadResult::Names(Some(paths))),
             Read::Tree { path, depth, follow, hash } => {
-                blocking(move || files::tree(&path, depth, follow, hash))
+                let hashes = hash.then(|| self.hashes.clone());
+                blocking(move || files::tree(&path, depth, follow, hashes.as_ref()))
                     .await
                     .map(ReadResult::Tree)
             }

@@ -1,4 +1,4 @@
-//! Caches the hashes of programs and archives between runs. Hashing a program is most of the work
+//! Caches the hashes of large files between runs. Hashing them is most of the work
 //! in a run that changes nothing, and takes seconds on a single-board computer.
 //!
 //! A cache entry is valid as long as the boot ID and the file's metadata are unchanged. If an entry
@@ -13,7 +13,7 @@ use std::time::Duration;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_protocol::error::HostResult;
 
-use super::inspect::hash_file;
+use super::inspect::{hash_file, open};
 use super::{io_error, make_private_directory, replace_private, unix_ms};
 
 /// The minimum file size for caching. Hashing a smaller file is faster than writing a cache entry.
@@ -21,6 +21,10 @@ const BYTES_MIN: u64 = 4 * 1024 * 1024;
 
 /// The extensions of the image archives that K3s imports, which are hundreds of megabytes in size.
 const ARCHIVES: [&str; 8] = ["tar", "zst", "tzst", "gz", "tgz", "bz2", "tbz", "lz4"];
+
+/// ext4, XFS and Btrfs in statfs(2). They update a file's times at the first write to a mapped page
+/// after its flush.
+const EXACT_FILE_SYSTEMS: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
 
 /// The minimum file age for caching. A newer file could change again within the same tick of the
 /// file system's clock.
@@ -58,16 +62,32 @@ impl HashCache {
         if let Some(cached_hash) = self.cached(path, &metadata) {
             return Ok(cached_hash);
         }
-        let sha256 = hash_file(path)?;
         let ctime = Duration::from_secs(metadata.ctime().unsigned_abs());
-        if ctime + AGE_MIN < Duration::from_millis(now_unix_ms) {
+        // Without the flush, a mapped page that is already dirty could change unnoticed.
+        let is_settled = ctime + AGE_MIN < Duration::from_millis(now_unix_ms)
+            && self.entry_for(path, &metadata).is_some()
+            && open(path).and_then(|file| file.sync_data()).is_ok();
+        let sha256 = hash_file(path)?;
+        if is_settled {
             self.store(path, &metadata, &sha256);
         }
         Ok(sha256)
     }
 
-    /// Caches the hash of the file at `path`, which has the given `metadata`.
-    pub(super) fn store(&self, path: &Path, metadata: &Metadata, sha256: &str) {
+    /// Caches the hash of a file that has been flushed and renamed to `path`. It had the metadata `written`
+    /// under its private name.
+    pub fn store_renamed(&self, path: &Path, written: &Metadata, sha256: &str) {
+        let content = |it: &Metadata| (it.ino(), it.len(), it.mtime(), it.mtime_nsec());
+        // With whole-second timestamps, a change by the next task could go undetected.
+        if let Ok(metadata) = fs::metadata(path)
+            && content(&metadata) == content(written)
+            && metadata.ctime_nsec() != 0
+        {
+            self.store(path, &metadata, sha256);
+        }
+    }
+
+    fn store(&self, path: &Path, metadata: &Metadata, sha256: &str) {
         let Some((directory, (entry_path, stamp))) =
             self.directory.as_ref().zip(self.entry_for(path, metadata))
         else {
@@ -94,14 +114,10 @@ impl HashCache {
         hex::decode(sha256).is_ok_and(|bytes| bytes.len() == 32).then(|| sha256.to_owned())
     }
 
-    /// Returns the path of the cache entry for a program or archive, and its stamp: the boot ID and
-    /// file metadata that a valid entry starts with. Other files are not cached: a memory-mapped
-    /// database can change without its timestamps changing.
+    /// Returns the path of a file's cache entry, and its stamp: the boot ID and file metadata that a
+    /// valid entry starts with.
     fn entry_for(&self, path: &Path, metadata: &Metadata) -> Option<(PathBuf, String)> {
-        let is_archive = path
-            .extension()
-            .is_some_and(|extension| ARCHIVES.iter().any(|candidate| extension == *candidate));
-        if metadata.len() < BYTES_MIN || (metadata.mode() & 0o111 == 0 && !is_archive) {
+        if metadata.len() < BYTES_MIN || !times_show_changes(path, metadata) {
             return None;
         }
         let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
@@ -115,9 +131,21 @@ impl HashCache {
     }
 }
 
+/// Returns whether the file's times change with its content. On most file systems, a write through a
+/// memory mapping may leave them alone, but programs and archives are not written in that way.
+fn times_show_changes(path: &Path, metadata: &Metadata) -> bool {
+    let is_archive = path.extension().is_some_and(|it| ARCHIVES.iter().any(|name| it == *name));
+    let kind = || u32::try_from(rustix::fs::statfs(path).ok()?.f_type).ok();
+    metadata.mode() & 0o111 != 0
+        || is_archive
+        || kind().is_some_and(|kind| EXACT_FILE_SYSTEMS.contains(&kind))
+}
+
 #[cfg(test)]
 mod tests {
+    use std::io::{Read as _, Write as _};
     use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
+    use std::process::{Command, Stdio};
 
     use super::*;
 
@@ -177,8 +205,44 @@ mod tests {
     }
 
     #[test]
-    fn new_small_and_non_executable_files_are_not_cached() {
+    #[ignore = "needs Python 3, and /var/tmp on ext4, XFS or Btrfs"]
+    fn a_second_write_to_a_mapped_page_is_noticed() {
+        const WRITER: &str = "import mmap, os, sys
+pages = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0)
+while byte := os.read(0, 1): pages[:1] = byte; os.write(1, byte)";
+        let dir = tempfile::tempdir_in("/var/tmp").unwrap();
+        let hashes = HashCache::in_directory(Some(dir.path().join("notes")));
+        let (path, _) = file(dir.path(), BYTES_MIN, 0o644);
+        let mut command = Command::new("python3");
+        command.args(["-c", WRITER]).arg(&path).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut writer = command.spawn().unwrap();
+        for byte in [b"a", b"b"] {
+            writer.stdin.as_mut().unwrap().write_all(byte).unwrap();
+            writer.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+            // This stands in for `AGE_MIN`.
+            std::thread::sleep(Duration::from_millis(50));
+            let right = hash_file(&path).unwrap();
+            assert_eq!(hashes.hash_at(&path, LATER).unwrap(), right);
+            assert_eq!(cached_hash(&hashes, &path), Some(right));
+        }
+        writer.wait().unwrap();
+    }
+
+    #[test]
+    fn a_file_that_is_edited_right_after_its_rename_is_not_cached() {
         let dir = tempfile::tempdir().unwrap();
+        let hashes = HashCache::in_directory(Some(dir.path().join("notes")));
+        let (path, program) = file(dir.path(), BYTES_MIN, 0o755);
+        program.set_modified(std::time::UNIX_EPOCH).unwrap();
+        let (written, sha256) = (program.metadata().unwrap(), hash_file(&path).unwrap());
+        program.write_all_at(b"x", 7).unwrap();
+        hashes.store_renamed(&path, &written, &sha256);
+        assert_eq!(cached_hash(&hashes, &path), None);
+    }
+
+    #[test]
+    fn new_files_small_files_and_data_in_memory_are_not_cached() {
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let hashes = HashCache::in_directory(Some(dir.path().join("notes")));
         let now = unix_ms();
         for (bytes, mode, when) in

@@ -101,11 +101,11 @@ pub(crate) fn tree(
     root: &str,
     depth: u32,
     follow: bool,
-    hash: bool,
+    hashes: Option<&HashCache>,
 ) -> HostResult<Option<Vec<(String, PathFacts)>>> {
-    let Some(root_facts) = stat(root, true, hash)? else { return Ok(None) };
+    let Some(root_facts) = stat_with_cache(root, true, hashes)? else { return Ok(None) };
     let mut entries = vec![(root.to_owned(), root_facts)];
-    walk_directory(root, depth, follow, hash, &mut entries)?;
+    walk_directory(root, depth, follow, hashes, &mut entries)?;
     Ok(Some(entries))
 }
 
@@ -113,7 +113,7 @@ fn walk_directory(
     directory: &str,
     depth: u32,
     follow: bool,
-    hash: bool,
+    hashes: Option<&HashCache>,
     entries: &mut Vec<(String, PathFacts)>,
 ) -> HostResult<()> {
     let Some(depth) = depth.checked_sub(1) else { return Ok(()) };
@@ -130,18 +130,18 @@ fn walk_directory(
             return Err(HostError::new(HostErrorKind::TooLarge, message));
         }
         let path = format!("{}/{name}", directory.trim_end_matches('/'));
-        let facts = match stat(&path, follow, hash) {
+        let facts = match stat_with_cache(&path, follow, hashes) {
             Ok(Some(facts)) => Some(facts),
             // The directory can be listed but not entered.
             Err(error) if error.kind == HostErrorKind::Permission && !follow => None,
             // A dangling or circular link is listed as a link.
-            _ => stat(&path, false, hash)?,
+            _ => stat_with_cache(&path, false, hashes)?,
         };
         let Some(facts) = facts else { continue };
         let is_directory = facts.kind == PathKind::Directory;
         entries.push((path.clone(), facts));
         if is_directory {
-            walk_directory(&path, depth, follow, hash, entries)?;
+            walk_directory(&path, depth, follow, hashes, entries)?;
         }
     }
     Ok(())

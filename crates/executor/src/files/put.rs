@@ -105,15 +105,13 @@ impl StagedFile {
         let Self { path, temporary, expected, backup, overwrite_with, sha256 } = self;
         let path = absolute(&path)?;
         let replaced = expected.map(|file| file.compare(path, &temporary.path)).transpose()?;
+        let written = sha256.and_then(|sha256| Some((temporary.path.metadata().ok()?, sha256)));
         let backup_path = move_into_place(temporary, path, backup, overwrite_with, directories)?;
         if let Some(replaced) = replaced.flatten() {
             replaced.finish(path).map_err(io_error("write", path))?;
         }
-        // With whole-second timestamps, a change by the next task could go undetected.
-        if let Some(sha256) = sha256
-            && let Some(metadata) = lstat(path)?.filter(|metadata| metadata.ctime_nsec() != 0)
-        {
-            hashes.store(path, &metadata, &sha256);
+        if let Some((metadata, sha256)) = written {
+            hashes.store_renamed(path, &metadata, &sha256);
         }
         Ok(backup_path
             .map_or(ChangeResult::Ok, |path| ChangeResult::Kept(path.display().to_string())))

@@ -21,9 +21,17 @@ impl Checksums {
         Self { bytes: 0, sha256: Sha256::default(), shown: are_shown.then(Default::default) }
     }
 
-    pub(super) fn of_file(path: &Path, are_shown: bool) -> io::Result<Self> {
+    /// Returns the checksums to report for the file at `path`, if its content has the hash `sha256`.
+    pub(super) fn of_equal_file(path: &Path, sha256: &str, are_shown: bool) -> Option<Self> {
+        if are_shown {
+            return Self::of_file(path).ok().filter(|checksums| checksums.sha256() == sha256);
+        }
+        (k3sup_rs_ssh::hashes().hash(path).ok()? == sha256).then(|| Self::new(false))
+    }
+
+    fn of_file(path: &Path) -> io::Result<Self> {
         let mut reader = BufReader::with_capacity(1 << 18, File::open(path)?);
-        let mut checksums = Self::new(are_shown);
+        let mut checksums = Self::new(true);
         while let part @ [_, ..] = reader.fill_buf()? {
             checksums.add(part);
             let length = part.len();
@@ -41,8 +49,8 @@ impl Checksums {
         }
     }
 
-    pub(super) fn has_sha256(&self, expected: &str) -> bool {
-        hex::encode(self.sha256.clone().finalize()) == expected
+    pub(super) fn sha256(&self) -> String {
+        hex::encode(self.sha256.clone().finalize())
     }
 
     /// Returns the fields of the task's result.

@@ -72,8 +72,14 @@ impl Transfer {
     fn install(&self, download: Download) -> std::io::Result<Map<String, Json>> {
         // Another host may have written to the same directory in the meantime.
         self.remove_links()?;
-        download.temporary.persist(download.path)?;
+        let written = download.temporary.metadata()?;
+        download.temporary.persist(&download.path)?;
         set_mode(&self.destination, self.item.mode)?;
+        k3sup_rs_ssh::hashes().store_renamed(
+            &download.path,
+            &written,
+            &download.checksums.sha256(),
+        );
         Ok(download.checksums.into_fields(true, &self.destination))
     }
 
@@ -166,8 +172,8 @@ impl Fetcher<'_, '_> {
                 )));
             }
             (_, FetchItemKind::File(sha256) | FetchItemKind::UnverifiedFile(sha256)) => {
-                let existing = Checksums::of_file(destination, self.shows_result).ok();
-                let Some(checksums) = existing.filter(|checksums| checksums.has_sha256(sha256))
+                let Some(checksums) =
+                    Checksums::of_equal_file(destination, sha256, self.shows_result)
                 else {
                     return Step::Next(());
                 };
@@ -220,7 +226,7 @@ impl Fetcher<'_, '_> {
                 None => break,
             }
         }
-        if matches!(&file.item.what, FetchItemKind::File(sha256) if !checksums.has_sha256(sha256)) {
+        if matches!(&file.item.what, FetchItemKind::File(sha256) if checksums.sha256() != *sha256) {
             return Ok(Err(format!(
                 "{} changed while it was being read; set `validate_checksum: false` to accept that",
                 file.item.from
