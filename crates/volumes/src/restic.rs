@@ -1,6 +1,7 @@
 //! Runs restic, and reads its JSON.
 
 use std::fs::File;
+use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -89,7 +90,8 @@ impl Restic<'_> {
         let ids = self.read(&["list", "locks"]).await?;
         for id in ids.lines() {
             let lock: Json = serde_json::from_str(&self.read(&["cat", "lock", id]).await?).ok()?;
-            if runs_restic(number(&lock, "/pid")) || text(&lock, "/hostname") != host.trim() {
+            let stat = std::fs::read(format!("/proc/{}/stat", number(&lock, "/pid")));
+            if may_run_restic(stat) || text(&lock, "/hostname") != host.trim() {
                 return Some(false);
             }
         }
@@ -166,12 +168,15 @@ impl Restic<'_> {
     }
 }
 
-/// Returns whether the process `pid` is a restic, and has not exited. A killed one stays a zombie until
-/// its parent waits for it, and the first process of a container may never do that for an orphan.
-fn runs_restic(pid: u64) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ")
-        .is_some_and(|(name, state)| name.contains("restic") && !state.starts_with('Z'))
+/// Judges a process by its `stat` file. A killed restic stays a zombie until its parent waits for it,
+/// and the first process of a container may never do that for an orphan.
+fn may_run_restic(stat: io::Result<Vec<u8>>) -> bool {
+    match stat {
+        Ok(stat) => String::from_utf8_lossy(&stat)
+            .rsplit_once(") ")
+            .is_none_or(|(name, state)| name.contains("restic") && !state.starts_with('Z')),
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    }
 }
 
 /// Passes each line to `handle`, with its value as JSON or null.
@@ -190,4 +195,15 @@ async fn for_each_line(
 fn describe_status(status: &Json) -> String {
     let done = number(status, "/bytes_done") + number(status, "/bytes_restored");
     format!("{} of {} MiB", done >> 20, number(status, "/total_bytes") >> 20)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_cannot_be_read_keeps_its_lock() {
+        assert!(may_run_restic(Err(io::ErrorKind::PermissionDenied.into())));
+        assert!(!may_run_restic(Err(io::ErrorKind::NotFound.into())));
+    }
 }
