@@ -92,6 +92,11 @@ pub enum RemoteError {
 }
 
 impl RemoteError {
+    /// Returns whether the host answers, but no session can be opened on it.
+    pub fn is_refused_login(&self) -> bool {
+        !matches!(self, Self::Unreachable { .. })
+    }
+
     /// Prefixes the message with the source of the error.
     fn with_prefix(mut self, prefix: &str) -> Self {
         let (Self::Unreachable { message, .. }

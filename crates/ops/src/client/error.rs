@@ -42,7 +42,7 @@ pub(crate) enum ErrorCause {
 impl ErrorCause {
     /// Returns whether the host answers, but no session can be opened on it.
     pub(crate) fn is_refused_login(&self) -> bool {
-        matches!(self, Self::Connection(error) if !matches!(error, RemoteError::Unreachable { .. }))
+        matches!(self, Self::Connection(error) if error.is_refused_login())
     }
 
     fn exit_code(&self) -> ExitCode {

@@ -114,7 +114,7 @@ pub fn mark_host_lost(
     host.lost_reason = Some(context.masker.mask(&error.to_string()));
     let is_lab = has_connection(&host.fleet.connection_vars(), "lab");
     host.lost_hint = recovery_advice(host.name(), is_lab, error, hint.as_deref());
-    host.refuses_login = !matches!(error, RemoteError::Unreachable { .. });
+    host.refuses_login = error.is_refused_login();
     // A host that responds but refuses privilege escalation has failed and is not unreachable.
     let is_become_error = matches!(error, RemoteError::Become { .. });
     if is_become_error {
@@ -148,7 +148,7 @@ fn recovery_advice(
     error: &RemoteError,
     hint: Option<&str>,
 ) -> Option<String> {
-    if (is_lab && hint.is_some()) || !matches!(error, RemoteError::Unreachable { .. }) {
+    if (is_lab && hint.is_some()) || error.is_refused_login() {
         return hint.map(str::to_owned);
     }
     Some(format!(
